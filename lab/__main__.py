@@ -25,7 +25,7 @@ from lab.programs import LabError
 from lab.setups import management, releases, roles
 from lab.setups import workloads as lab_workloads
 from lab.tools import containerd, crictl, etcds, kubernetes, promtool, python38, walreaders
-from requorum.errors import RequorumError
+from requorum.base.errors import RequorumError
 
 MAX_VIOLATIONS_SHOWN = 20
 """The maximum number of audit violations to print."""

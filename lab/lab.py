@@ -20,8 +20,8 @@ from lab.programs import LabError, run
 from lab.setups import kubeadm, roles
 from lab.setups.kubespray import CERTIFICATES, MAIN, Cluster
 from lab.tools import kubernetes
+from requorum.base.runtime.polling import attempts
 from requorum.hosts.parallel import parallel_map
-from requorum.runtime.polling import attempts
 
 ROOT = Path(__file__).resolve().parent.parent
 BOOT_SECONDS = 60.0

@@ -1,6 +1,6 @@
 """Generate write load on a lab's members over TLS, and audit the acknowledged writes.
 
-This module reuses the writers and audit of :mod:`requorum.rehearsal`, with client certificates and a unique key prefix
+This module reuses the writers and audit of :mod:`requorum.features.rehearsal`, with client certificates and a unique key prefix
 per run. Each request is recorded as one line of JSON, in the order in which the responses arrived.
 """
 
@@ -24,11 +24,11 @@ from lab.field.site import Site
 from lab.lab import Lab
 from lab.machines import network
 from lab.programs import LabError
-from requorum.rehearsal import audit as auditor
-from requorum.rehearsal.audit import Audit
-from requorum.rehearsal.gateway import RequestFailed
-from requorum.rehearsal.load import Load, Operation
-from requorum.runtime.polling import attempts
+from requorum.base.runtime.polling import attempts
+from requorum.features.rehearsal import audit as auditor
+from requorum.features.rehearsal.audit import Audit
+from requorum.features.rehearsal.gateway import RequestFailed
+from requorum.features.rehearsal.load import Load, Operation
 
 TICK_SECONDS = 0.1
 AUDIT_SECONDS = 300

@@ -12,9 +12,9 @@ from lab.programs import run
 from manual import errors
 from manual.pages import LANGUAGES, Bilingual, Page, join, table
 from manual.scene import Scene, temporary_scene
-from requorum.etcdfiles import server_messages
-from requorum.rehearsal import cluster, damage, wreck
-from requorum.rehearsal.gateway import RequestFailed
+from requorum.etcd import server_messages
+from requorum.features.rehearsal import cluster, damage, wreck
+from requorum.features.rehearsal.gateway import RequestFailed
 
 SURVEY = "survey --verify"
 

@@ -3,7 +3,7 @@
 import re
 
 from manual import pages, templates
-from requorum import errors
+from requorum.base import errors
 
 ADVICE: dict[type[errors.RequorumError], pages.Bilingual] = {
     errors.RequorumError: (

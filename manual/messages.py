@@ -4,9 +4,9 @@ from collections.abc import Mapping
 from typing import Any
 
 from manual import errors, pages, templates
-from requorum.evidence import codes as survey
-from requorum.messages import error_codes, warning_codes
-from requorum.run.engine import registry
+from requorum.base.messages import error_codes, warning_codes
+from requorum.runs.engine import registry
+from requorum.survey.evidence import codes as survey
 from requorum.verdict import codes as verdict
 from requorum.verdict.rules import RULES
 

@@ -15,9 +15,9 @@ from pathlib import Path
 from lab.programs import run
 from manual import terminal
 from manual.pages import Bilingual
-from requorum.rehearsal import cluster, wreck
-from requorum.rehearsal.gateway import Gateway, b64
-from requorum.runtime.polling import attempts
+from requorum.base.runtime.polling import attempts
+from requorum.features.rehearsal import cluster, wreck
+from requorum.features.rehearsal.gateway import Gateway, b64
 
 
 @dataclass(frozen=True, slots=True)

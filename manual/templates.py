@@ -7,7 +7,7 @@ from dataclasses import dataclass
 from pathlib import Path
 
 import requorum
-from requorum import errors
+from requorum.base import errors
 
 _REASON_TYPES = ("Finding", "Reason", "Refusal")
 _ADVICE = re.compile(r"[;.] ((?:add|pass|rerun|run|use) `.*)", re.IGNORECASE)
@@ -17,7 +17,7 @@ _ADVICE = re.compile(r"[;.] ((?:add|pass|rerun|run|use) `.*)", re.IGNORECASE)
 class Template:
     """The text of one error, warning, finding or refusal.
 
-    - ``kind``: the name of a class in ``requorum.errors``, or ``Finding``, ``Reason`` or ``Refusal``
+    - ``kind``: the name of a class in ``requorum.base.errors``, or ``Finding``, ``Reason`` or ``Refusal``
     - ``message``: the message, or an empty string if it is computed entirely at run time
     - ``hint``: the hint, or else the advice at the end of a warning or finding; may be empty
     - ``code``: the reason code, or an empty string if the call does not spell it out

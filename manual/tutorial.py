@@ -4,7 +4,7 @@ from pathlib import Path
 
 from manual import pages
 from manual.scene import Session, scratch_directory
-from requorum.rehearsal import cluster
+from requorum.features.rehearsal import cluster
 
 _DIRECTORY = "/tmp/etcd-demo"  # noqa: S108 - only printed
 _PORTS = ("23791", "23792", "23793", "23801", "23802", "23803")

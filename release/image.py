@@ -7,7 +7,7 @@ from pathlib import Path
 from lab.machines import rootfs
 from lab.tools import kubernetes
 from release import common
-from requorum.rehearsal import debian
+from requorum.features.rehearsal import debian
 
 _UID = 65532
 """The user of a fleet's Jobs. The default stays root, which can read an operator's mounted ~/.ssh."""

@@ -16,7 +16,7 @@ from google.protobuf.descriptor_pb2 import FieldDescriptorProto, FileDescriptorP
 
 from lab.machines.rootfs import BUILD_SECONDS
 from lab.programs import run
-from requorum.kubernetes.storage import protobuf
+from requorum.survey.kubernetes import protobuf
 
 VERSIONS = ("0.37.2", "0.35.0", "0.34.3", "0.33.0", "0.31.4", "0.30.0", "0.28.0", "0.26.0", "0.24.17")
 """Newest first. The older releases supply the kinds and fields that were removed since."""

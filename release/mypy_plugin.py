@@ -11,7 +11,7 @@ class CodeTables(Plugin):
 
     def get_dynamic_class_hook(self, fullname: str) -> Callable[[DynamicClassDefContext], None] | None:
         """Return the hook for an assignment from the function ``fullname``."""
-        return _define_type if fullname == "requorum.messages.code_tables.codes_of" else None
+        return _define_type if fullname == "requorum.base.messages.code_tables.codes_of" else None
 
 
 def _define_type(context: DynamicClassDefContext) -> None:

@@ -11,30 +11,30 @@ from collections.abc import Iterator
 from pathlib import Path
 from typing import Any
 
-from requorum import errors
-from requorum.evidence.model import Unknown
-from requorum.fleet.plans import SavedPlan
-from requorum.procedures.model import Plan
-from requorum.proof.check import Check
-from requorum.rehearsal.rehearse import Result
+from requorum.base import errors
+from requorum.features.backups.reports.backup_archive import BackupArchive
+from requorum.features.backups.reports.backup_change import BackupChange, BackupGet, BackupProbe
+from requorum.features.backups.reports.backup_list import BackupList, BackupShow
+from requorum.features.backups.reports.backup_prune import BackupPrune
+from requorum.features.backups.reports.backup_schedule import BackupSchedule
+from requorum.features.backups.reports.backup_setup import BackupSetup
+from requorum.features.backups.reports.backup_verify import BackupVerify
+from requorum.features.fleet.plans import SavedPlan
+from requorum.features.fleet.reports import FleetReport
+from requorum.features.objects.reports import Diff, Extraction, ObjectHistory
+from requorum.features.rehearsal.rehearse import Result
+from requorum.features.salvage.reports import Salvage
+from requorum.operations.health.check import Check
+from requorum.plans.model import Plan
 from requorum.reports import power, runs
-from requorum.reports.backup_archive import BackupArchive
-from requorum.reports.backup_change import BackupChange, BackupGet, BackupProbe
 from requorum.reports.backup_create import BackupCreate
-from requorum.reports.backup_list import BackupList, BackupShow
-from requorum.reports.backup_prune import BackupPrune
-from requorum.reports.backup_schedule import BackupSchedule
-from requorum.reports.backup_setup import BackupSetup
-from requorum.reports.backup_verify import BackupVerify
-from requorum.reports.fleet import FleetReport
 from requorum.reports.hooks import Hooks
-from requorum.reports.objects import Diff, Extraction, ObjectHistory
 from requorum.reports.ready import Ready
 from requorum.reports.rebuild import Rebuild
-from requorum.reports.salvage import Salvage
 from requorum.reports.status import Status
 from requorum.reports.survey import SurveyAndVerdict
-from requorum.run.engine import registry
+from requorum.runs.engine import registry
+from requorum.survey.evidence.model import Unknown
 
 RELEASED = Path(__file__).with_name("schemas.json")
 Shapes = dict[str, dict[str, list[str]]]

@@ -12,8 +12,8 @@ import pytest
 from hypothesis import HealthCheck, settings
 
 from lab.tools import etcds
-from requorum.rehearsal import cluster
-from requorum.rehearsal.gateway import Gateway
+from requorum.features.rehearsal import cluster
+from requorum.features.rehearsal.gateway import Gateway
 from tests.fixtures import store
 from tests.suites.plugin import default_etcd
 

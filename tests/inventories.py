@@ -4,7 +4,7 @@ import os
 
 import pytest
 
-from requorum.errors import UsageError
+from requorum.base.errors import UsageError
 from requorum.inventory import find
 
 SCHEMA = "schema: requorum/Inventory/v1\n"

@@ -15,9 +15,9 @@ import shlex
 import click
 from ruamel.yaml import YAML, YAMLError
 
+from requorum.base.errors import RequorumError
 from requorum.cli.registry import cli
 from requorum.cli.terminal import wrapping
-from requorum.errors import RequorumError
 
 _ANSI = re.compile(r"\x1b\[[\d;?]*[A-Za-z]")
 _MENTION = re.compile(r"(?<![^\s(`])(?<!-m )requorum ([a-z][a-z-]+)(?![\w'-])( --?[a-z]| RUN\b| \d{8}-)?")

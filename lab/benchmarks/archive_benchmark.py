@@ -26,10 +26,10 @@ from lab.benchmarks.create_benchmark import REPORTING_PEAK
 from lab.options import Options
 from lab.programs import LabError, run
 from lab.servers import minio
-from requorum.backups.stores import signatures
-from requorum.rehearsal import cluster
-from requorum.rehearsal.gateway import Gateway, RequestFailed, b64
-from requorum.runtime.polling import attempts
+from requorum.base.runtime.polling import attempts
+from requorum.features.backups.stores import signatures
+from requorum.features.rehearsal import cluster
+from requorum.features.rehearsal.gateway import Gateway, RequestFailed, b64
 
 _TURN_SECONDS = 9.0
 _output = click.option("-o", "--output", type=click.Choice(["text", "json"]), default="text", show_default=True)

@@ -19,7 +19,7 @@ import click
 
 from lab.datasets import filler
 from lab.options import Options
-from requorum.etcdfiles.mvcc import dbfile
+from requorum.etcd.mvcc import dbfile
 
 FEW = 5
 MAX_RATIO = 3.0

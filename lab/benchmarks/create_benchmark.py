@@ -19,7 +19,7 @@ from lab.options import Options
 from lab.programs import LabError, run
 from lab.servers import minio
 from lab.tools import packers
-from requorum.rehearsal import cluster
+from requorum.features.rehearsal import cluster
 
 TIMEOUT_SECONDS = 1800.0
 # The child reports its own peak, because getrusage would include etcd and the parent that forked it.

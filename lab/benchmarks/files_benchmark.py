@@ -17,12 +17,12 @@ from typing import Any
 
 from lab.benchmarks.baseline import Baseline
 from lab.datasets import filler
-from requorum.etcdfiles.bolt import bbolt
-from requorum.etcdfiles.bolt.leaves import Leaves
-from requorum.etcdfiles.mvcc import dbfile, verify
-from requorum.rehearsal import cluster, damage, wreck
-from requorum.rehearsal.cluster import Member
-from requorum.rehearsal.load import Load
+from requorum.etcd.bolt import bbolt
+from requorum.etcd.bolt.leaves import Leaves
+from requorum.etcd.mvcc import dbfile, verify
+from requorum.features.rehearsal import cluster, damage, wreck
+from requorum.features.rehearsal.cluster import Member
+from requorum.features.rehearsal.load import Load
 
 DB_MB = 500
 MEMBER_MB = 1000

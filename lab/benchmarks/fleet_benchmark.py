@@ -21,9 +21,9 @@ from lab.benchmarks import jobs_benchmark
 from lab.benchmarks.memory_benchmark import peak_rss, process_tree
 from lab.options import Options
 from lab.programs import LabError
-from requorum.fleet.local.engine import default_parallel
+from requorum.features.fleet.local.engine import default_parallel
+from requorum.features.rehearsal import cluster
 from requorum.hosts.parallel import in_background
-from requorum.rehearsal import cluster
 
 REAL_CLUSTERS = 2
 MEMBERS = 3

@@ -9,8 +9,8 @@ import click
 from lab.benchmarks.salvage_benchmark import measure
 from lab.datasets import filler
 from lab.tools import etcds
-from requorum.etcdfiles.protowire import bytes_field, int_field
-from requorum.rehearsal.gateway import Gateway, b64
+from requorum.etcd.protowire import bytes_field, int_field
+from requorum.features.rehearsal.gateway import Gateway, b64
 
 ROUNDS = 3
 NAMESPACES = 250

@@ -9,10 +9,10 @@ from pathlib import Path
 from lab.programs import LabError, run
 from lab.servers import apiserver
 from lab.tools import etcds
-from requorum.fleet.jobs.client import Api, Target
-from requorum.fleet.model import JobSettings
+from requorum.base.serialization import yaml_writer
+from requorum.features.fleet.jobs.client import Api, Target
+from requorum.features.fleet.model import JobSettings
 from requorum.inventory.inventory import SCHEMA
-from requorum.serialization import yaml_writer
 
 _AUDIT_POLICY = {
     "apiVersion": "audit.k8s.io/v1",

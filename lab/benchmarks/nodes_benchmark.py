@@ -21,8 +21,8 @@ from lab.datasets import nodeobjects
 from lab.programs import LabError, path_without_venv, run
 from lab.servers import apiserver
 from lab.servers.apiserver import LEASES, NODES, ApiServer
-from requorum.evidence.model import SHUTDOWN, STARTUP
 from requorum.hosts.parallel import in_background, parallel_map
+from requorum.survey.evidence.model import SHUTDOWN, STARTUP
 
 CLIENTS = 8
 POLL_SECONDS = 0.1

@@ -24,8 +24,8 @@ from lab.lab import Lab
 from lab.programs import LabError, run
 from lab.setups import workloads
 from lab.setups.releases import NAME, Release
+from requorum.base.runtime.polling import wait_until
 from requorum.hosts.parallel import Task
-from requorum.runtime.polling import wait_until
 
 _SECONDS = 900.0
 _DATA = "/var/lib/etcd"

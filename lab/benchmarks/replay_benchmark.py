@@ -20,7 +20,7 @@ from lab.benchmarks import replay_data
 from lab.benchmarks.create_benchmark import REPORTING_PEAK
 from lab.options import Options
 from lab.programs import LabError, run
-from requorum.rehearsal import cluster
+from requorum.features.rehearsal import cluster
 
 COMMANDS = ("survey", "extract", "restore")
 _Figures = dict[str, float]

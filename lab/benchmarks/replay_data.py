@@ -26,16 +26,16 @@ import pyrage
 from lab.datasets import filler
 from lab.programs import LabError, run
 from lab.tools import etcds
-from requorum.backups.archive import layout, upkeep
-from requorum.backups.stores import signatures
-from requorum.backups.stores.directory import DirectoryStore
-from requorum.backups.stores.signed import SignedStore
-from requorum.etcdfiles import messages
-from requorum.etcdfiles.protowire import bytes_field, int_field
-from requorum.etcdfiles.wal import reading, scan, waldir, writing
+from requorum.etcd import messages
+from requorum.etcd.protowire import bytes_field, int_field
+from requorum.etcd.wal import reading, scan, waldir, writing
+from requorum.features.backups.archive import layout, upkeep
+from requorum.features.backups.stores import signatures
+from requorum.features.backups.stores.directory import DirectoryStore
+from requorum.features.backups.stores.signed import SignedStore
+from requorum.features.rehearsal import cluster
+from requorum.features.rehearsal.gateway import Gateway
 from requorum.inventory.backups import Signing
-from requorum.rehearsal import cluster
-from requorum.rehearsal.gateway import Gateway
 
 CHECKOUT = Path(__file__).resolve().parents[2]
 SECONDS = 7200

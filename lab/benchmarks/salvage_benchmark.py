@@ -13,7 +13,7 @@ import click
 
 from lab.datasets import filler
 from lab.tools import etcds
-from requorum.etcdfiles.bolt import bbolt
+from requorum.etcd.bolt import bbolt
 
 ROUNDS = 3
 _LOSSY = 3

@@ -12,10 +12,10 @@ from pathlib import Path
 
 from lab.machines.rootfs import cache
 from lab.programs import LabError, run
-from requorum.etcdfiles.mvcc import dbfile
-from requorum.etcdfiles.wal import scan, waldir
-from requorum.rehearsal import cluster
-from requorum.rehearsal.gateway import Gateway, b64
+from requorum.etcd.mvcc import dbfile
+from requorum.etcd.wal import scan, waldir
+from requorum.features.rehearsal import cluster
+from requorum.features.rehearsal.gateway import Gateway, b64
 
 VALUE_BYTES = 4096
 PUTS_PER_TXN = 100

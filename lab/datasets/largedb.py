@@ -8,9 +8,9 @@ from collections.abc import Iterator
 from pathlib import Path
 from typing import BinaryIO
 
-from requorum.etcdfiles import checksum
-from requorum.etcdfiles.bolt import bbolt
-from requorum.etcdfiles.mvcc import emptydb
+from requorum.etcd import checksum
+from requorum.etcd.bolt import bbolt
+from requorum.etcd.mvcc import emptydb
 
 PAGE = emptydb.PAGE_SIZE
 RECORDS_PER_LEAF = 2

@@ -10,9 +10,9 @@ from typing import Any, ClassVar, Generic, TypeVar
 
 from lab.field.client import Client
 from lab.programs import LabError
-from requorum.rehearsal.audit import Audit
-from requorum.rehearsal.load import KEY_PREFIX, PUT, Operation
-from requorum.runtime.polling import attempts
+from requorum.base.runtime.polling import attempts
+from requorum.features.rehearsal.audit import Audit
+from requorum.features.rehearsal.load import KEY_PREFIX, PUT, Operation
 
 WAIT_SECONDS = 120.0
 M = TypeVar("M")

@@ -24,10 +24,10 @@ from lab.machines import access, certificates, disk, machine, rootfs
 from lab.programs import LabError, run
 from lab.setups import kubeadm
 from lab.tools import etcds
+from requorum.base.runtime.polling import attempts
+from requorum.features.rehearsal.audit import Audit
+from requorum.features.rehearsal.load import KEY_PREFIX, Operation
 from requorum.hosts.parallel import parallel_map
-from requorum.rehearsal.audit import Audit
-from requorum.rehearsal.load import KEY_PREFIX, Operation
-from requorum.runtime.polling import attempts
 
 LAYOUT_FILE = "layout.json"
 CHANGE_SECONDS = 20.0

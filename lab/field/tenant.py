@@ -20,8 +20,8 @@ from lab.field.layout import PASSWORD
 from lab.lab import Lab
 from lab.machines.host import Host
 from lab.programs import LabError, run
-from requorum.rehearsal.audit import Audit
-from requorum.rehearsal.load import Operation
+from requorum.features.rehearsal.audit import Audit
+from requorum.features.rehearsal.load import Operation
 
 SLOTS = 100
 SNAPSHOT_COUNT = 200

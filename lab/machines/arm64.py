@@ -10,7 +10,7 @@ from pathlib import Path
 
 from lab.machines import rootfs
 from lab.programs import run
-from requorum.rehearsal import debian, local_etcd
+from requorum.features.rehearsal import debian, local_etcd
 
 ON_HOSTS = Path("/opt/arm64")
 """The directory that holds the emulator and the arm64 programs on a lab host."""

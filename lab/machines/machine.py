@@ -14,7 +14,7 @@ from pathlib import Path
 
 from lab.machines import network
 from lab.programs import LabError, run
-from requorum.runtime.polling import attempts
+from requorum.base.runtime.polling import attempts
 
 DATA_DIR = "var/lib/etcd"
 DATA_BYTES = 4 << 30

@@ -11,7 +11,7 @@ from contextlib import contextmanager
 from pathlib import Path
 
 from lab.programs import run
-from requorum.rehearsal import debian
+from requorum.features.rehearsal import debian
 
 REQUIRED_PROGRAMS = {
     "systemd-nspawn": "systemd-container",

@@ -7,7 +7,7 @@ from pathlib import Path
 
 from lab.machines import rootfs
 from lab.programs import run
-from requorum.rehearsal import debian
+from requorum.features.rehearsal import debian
 
 _ENTER = """root=$1 shared=$2; shift 2
 mount -t proc proc "$root/proc"; mount --rbind /dev "$root/dev"

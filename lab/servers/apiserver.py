@@ -15,8 +15,8 @@ from typing import Any
 from lab.machines import certificates
 from lab.programs import LabError
 from lab.tools import kubernetes
-from requorum.rehearsal import cluster
-from requorum.runtime.polling import attempts
+from requorum.base.runtime.polling import attempts
+from requorum.features.rehearsal import cluster
 
 START_SECONDS = 300.0
 NODES = "/api/v1/nodes"

@@ -17,10 +17,10 @@ from typing import Any
 from lab.machines import certificates
 from lab.programs import LabError, run
 from lab.tools import conda
+from requorum.base.runtime.polling import wait_until
+from requorum.features.rehearsal.cluster import free_ports
 from requorum.hosts.system import commands
 from requorum.inventory.backups import StoreSettings
-from requorum.rehearsal.cluster import free_ports
-from requorum.runtime.polling import wait_until
 
 ACCESS_KEY, SECRET_KEY = "lab-admin", "lab-admin-secret"
 KMS_KEY = "lab-key"

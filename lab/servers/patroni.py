@@ -9,7 +9,7 @@ from collections.abc import Iterator
 from pathlib import Path
 
 from lab.machines import rootfs
-from requorum.rehearsal import cluster
+from requorum.features.rehearsal import cluster
 
 BIN = "/usr/lib/postgresql/15/bin"
 SCOPE = "shop"

@@ -8,7 +8,7 @@ from lab.lab import Lab
 from lab.machines import network
 from lab.programs import LabError
 from lab.setups import kubeadm
-from requorum.fleet.model import JobSettings
+from requorum.features.fleet.model import JobSettings
 
 IMPORT_SECONDS = 900.0
 SETTINGS = JobSettings()

@@ -12,7 +12,7 @@ from lab.lab import Lab
 from lab.machines import certificates, network
 from lab.programs import LabError, run
 from lab.setups import workloads
-from requorum.runtime.polling import wait_until
+from requorum.base.runtime.polling import wait_until
 
 NAME = "etcd"
 READY_SECONDS = 240.0

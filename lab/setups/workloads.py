@@ -11,9 +11,9 @@ from lab.options import Options
 from lab.programs import LabError, run
 from lab.setups import kubeadm, kubespray
 from lab.tools import conda, kubernetes
+from requorum.features.rehearsal import debian
 from requorum.hosts.parallel import parallel_map
 from requorum.hosts.workload_target import DEFAULT_IMAGE
-from requorum.rehearsal import debian
 
 CHART = Path(__file__).parents[1] / "chart"
 PLAIN_IMAGE = "docker.io/lab/etcd:plain"

@@ -13,8 +13,8 @@ from pathlib import Path
 from lab.machines.rootfs import build_directory, cached_build
 from lab.programs import LabError, run
 from lab.tools import golang, walreaders
-from requorum.errors import RequorumError
-from requorum.rehearsal import local_etcd
+from requorum.base.errors import RequorumError
+from requorum.features.rehearsal import local_etcd
 
 STABLE = "3.5.16"
 """The etcd version in Debian stable, and the default for the integration tests."""

@@ -8,7 +8,7 @@ from pathlib import Path
 
 from lab.machines.rootfs import BUILD_SECONDS
 from lab.programs import LabError, run
-from requorum.rehearsal import debian
+from requorum.features.rehearsal import debian
 
 MIN_VERSION = (1, 24)
 COMPILER, COMPILER_RELEASE = ("golang-1.24-go", "golang-1.24-src"), "trixie"

@@ -3,7 +3,7 @@
 from pathlib import Path
 
 from lab.machines import rootfs
-from requorum.rehearsal import debian
+from requorum.features.rehearsal import debian
 
 
 def binary() -> Path:

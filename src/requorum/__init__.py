@@ -1,7 +1,7 @@
 """requorum recovers a dead etcd cluster without losing anything that is still on disk."""
 
-from requorum import aliases
+from requorum.compat import hook
 
 __version__ = "0.3.0"
 
-aliases.install()
+hook.install()

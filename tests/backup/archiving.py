@@ -10,17 +10,17 @@ from pathlib import Path
 
 import pyrage
 
-from requorum.datafiles.files import files_of
-from requorum.etcd import binaries
+from requorum.features.backups.commands import create
+from requorum.features.backups.commands.archive import run
+from requorum.features.rehearsal import cluster, scenarios
+from requorum.features.rehearsal.gateway import Gateway, RequestFailed, b64
 from requorum.hosts.connection import LocalConnection
+from requorum.hosts.etcd_programs import binaries
 from requorum.operations import hosts
-from requorum.operations.backup import create
-from requorum.operations.backup.archive import run
-from requorum.rehearsal import cluster, scenarios
-from requorum.rehearsal.gateway import Gateway, RequestFailed, b64
+from requorum.runs.workbench import stages
+from requorum.runs.workbench.recipes import recipe_of
 from requorum.survey.compare import merge
-from requorum.workbench import stages
-from requorum.workbench.recipes import recipe_of
+from requorum.survey.datafiles.files import files_of
 
 UNCOMMITTED = "never-committed"
 _KEY = re.compile(rb"/acked/[0-9]{6}/")

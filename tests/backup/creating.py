@@ -8,10 +8,10 @@ import sys
 from dataclasses import dataclass, replace
 from pathlib import Path
 
-from requorum.backups import catalog
-from requorum.backups.stores.directory import DirectoryStore
-from requorum.etcdfiles.bolt.bbolt import Bolt
-from requorum.rehearsal import cluster
+from requorum.etcd.bolt.bbolt import Bolt
+from requorum.features.backups import catalog
+from requorum.features.backups.stores.directory import DirectoryStore
+from requorum.features.rehearsal import cluster
 from tests import forked
 from tests.limits import scaled_timeout
 

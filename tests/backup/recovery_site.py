@@ -7,7 +7,7 @@ from dataclasses import dataclass, field
 import pyrage
 import pytest
 
-from requorum.rehearsal import cluster as members
+from requorum.features.rehearsal import cluster as members
 from tests.cli import clusters, history
 from tests.cli.process import Requorum
 

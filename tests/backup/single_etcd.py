@@ -9,9 +9,9 @@ from dataclasses import dataclass
 from pathlib import Path
 
 from lab.tools import etcds
-from requorum.backups.manifest import Manifest
-from requorum.rehearsal import cluster
-from requorum.rehearsal.gateway import Gateway, b64
+from requorum.features.rehearsal import cluster
+from requorum.features.rehearsal.gateway import Gateway, b64
+from requorum.reports.backup_manifest import Manifest
 from tests import forked
 
 

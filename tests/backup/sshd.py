@@ -12,11 +12,11 @@ from pathlib import Path
 
 from lab.machines import rootfs
 from lab.programs import run
+from requorum.base.runtime.polling import wait_until
+from requorum.features.rehearsal import debian
+from requorum.features.rehearsal.cluster import free_ports
 from requorum.hosts.system import commands
 from requorum.inventory.backups import StoreSettings
-from requorum.rehearsal import debian
-from requorum.rehearsal.cluster import free_ports
-from requorum.runtime.polling import wait_until
 from tests import unprivileged
 
 PACKAGES = ("openssh-server", "libwrap0", "libnsl2", "libnss-wrapper", "busybox")

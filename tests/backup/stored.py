@@ -8,12 +8,12 @@ from pathlib import Path
 
 import msgspec
 
-from requorum.backups import catalog
-from requorum.backups.manifest import BackupFile, BackupMember, Manifest, Verification, timestamp
-from requorum.backups.stores.base import StoredObject
-from requorum.backups.stores.directory import DirectoryStore
-from requorum.backups.timelines.history import read_history
-from requorum.backups.timelines.listing import Listing
+from requorum.features.backups import catalog
+from requorum.features.backups.stores.base import StoredObject
+from requorum.features.backups.stores.directory import DirectoryStore
+from requorum.features.backups.timelines.history import read_history
+from requorum.features.backups.timelines.listing import Listing
+from requorum.reports.backup_manifest import BackupFile, BackupMember, Manifest, Verification, timestamp
 
 DAY = 86400
 NOW = time.time() // DAY * DAY - 600

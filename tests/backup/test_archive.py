@@ -14,19 +14,19 @@ from types import SimpleNamespace
 import pytest
 
 from lab.tools import etcds
-from requorum.backups.archive import claims, upkeep
 from requorum.cli.render import readiness_page
+from requorum.features.backups.archive import claims, upkeep
+from requorum.features.backups.commands.archive import run, source
+from requorum.features.rehearsal import cluster, scenarios
+from requorum.features.rehearsal.gateway import Gateway, b64
+from requorum.features.restore.restore import plan_restore
 from requorum.operations import hosts
-from requorum.operations.backup.archive import run, source
 from requorum.operations.check import check
+from requorum.operations.health import backup_age
 from requorum.operations.ready import check_ready
-from requorum.operations.restore import plan_restore
 from requorum.operations.survey import survey_hosts
-from requorum.proof import backup_age
-from requorum.rehearsal import cluster, scenarios
-from requorum.rehearsal.gateway import Gateway, b64
+from requorum.runs.workbench import stages
 from requorum.verdict.decide import decide
-from requorum.workbench import stages
 from tests.backup import archiving
 from tests.backup import proxy as faults
 from tests.backup.archiving import Archived

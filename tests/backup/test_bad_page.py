@@ -6,7 +6,7 @@ import threading
 
 import pytest
 
-from requorum.etcdfiles.mvcc.live_db import find_bad_page
+from requorum.etcd.mvcc.live_db import find_bad_page
 from tests.backup.creating import finish, running, warning_codes
 
 

@@ -7,12 +7,12 @@ from pathlib import Path
 
 import pytest
 
-from requorum.backups import catalog
 from requorum.cli.backup import listing_text
+from requorum.features.backups import catalog
+from requorum.features.backups.commands import listing
+from requorum.features.backups.commands.prune import prune_store
+from requorum.features.backups.commands.targets import Target
 from requorum.inventory.backups import Retention
-from requorum.operations.backup import listing
-from requorum.operations.backup.prune import prune_store
-from requorum.operations.backup.targets import Target
 from tests.backup.stored import SNAPSHOT, check, directory_store, loaded, manifest, write
 from tests.cli.process import Requorum
 

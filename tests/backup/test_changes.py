@@ -6,9 +6,9 @@ import time
 
 import pytest
 
-from requorum.backups.stores.opening import open_stores
+from requorum.features.backups.commands.prune import prune_store
+from requorum.features.backups.stores.opening import open_stores
 from requorum.inventory.backups import Retention
-from requorum.operations.backup.prune import prune_store
 from tests.backup.stored import (
     DAY,
     NOW,

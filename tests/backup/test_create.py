@@ -13,11 +13,11 @@ import pyrage
 import pytest
 
 from lab.machines import rootfs
-from requorum.backups import catalog
-from requorum.backups.stores.opening import open_stores
+from requorum.base.runtime.polling import wait_until
+from requorum.features.backups import catalog
+from requorum.features.backups.stores.opening import open_stores
 from requorum.hosts.connection import LocalConnection
-from requorum.runtime.polling import wait_until
-from requorum.workbench import trial
+from requorum.runs.workbench import trial
 from tests.backup import proxy as faults
 from tests.backup.creating import finish, running, warning_codes
 

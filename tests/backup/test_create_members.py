@@ -8,7 +8,7 @@ import subprocess
 import pytest
 
 from lab.tools import etcds
-from requorum.rehearsal import cluster
+from requorum.features.rehearsal import cluster
 from tests.backup.creating import VALUE, finish, running, warning_codes
 
 

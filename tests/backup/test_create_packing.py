@@ -8,10 +8,10 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from requorum.backups import spool
-from requorum.backups.packing import Abandoned, PackedFile
-from requorum.errors import RequorumError
-from requorum.operations.backup.describe import parse_uid
+from requorum.base.errors import RequorumError
+from requorum.features.backups import spool
+from requorum.features.backups.commands.describe import parse_uid
+from requorum.features.backups.packing import Abandoned, PackedFile
 
 try:
     from compression import zstd

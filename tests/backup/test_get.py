@@ -13,7 +13,7 @@ from types import SimpleNamespace
 import pytest
 
 from lab.tools import packers
-from requorum.backups import publish, spool
+from requorum.features.backups import publish, spool
 from tests import forked
 from tests.backup import single_etcd
 from tests.backup.single_etcd import backup_command

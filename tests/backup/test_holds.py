@@ -8,10 +8,10 @@ from datetime import UTC, datetime
 
 import pytest
 
-from requorum.backups import catalog, holds
-from requorum.backups.stores.base import Denied
-from requorum.backups.stores.directory import DirectoryStore
-from requorum.rehearsal import scenarios
+from requorum.features.backups import catalog, holds
+from requorum.features.backups.stores.base import Denied
+from requorum.features.backups.stores.directory import DirectoryStore
+from requorum.features.rehearsal import scenarios
 from tests import suggested
 from tests.backup.recovery_site import sites
 from tests.backup.stored import directory_store, ids, loaded, write

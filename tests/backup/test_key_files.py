@@ -16,11 +16,11 @@ from cryptography.hazmat.primitives.serialization import Encoding, load_pem_priv
 
 from lab import programs
 from lab.machines import certificates
-from requorum.backups import host_archive, publish, spool
-from requorum.backups.host_archive import Saved
-from requorum.backups.manifest import BackupHost
+from requorum.features.backups import host_archive, publish, spool
+from requorum.features.backups.host_archive import Saved
 from requorum.hosts.system import processes
 from requorum.hosts.system.ownership import Owner
+from requorum.reports.backup_manifest import BackupHost
 from tests import forked
 from tests.backup import recovery_site, stored
 from tests.backup.signing import new_signer

@@ -8,8 +8,8 @@ import pyrage
 import pytest
 
 from lab.tools import conda, packers
-from requorum.backups import packing, publish, spool
-from requorum.errors import RequorumError
+from requorum.base.errors import RequorumError
+from requorum.features.backups import packing, publish, spool
 from requorum.inventory import backup_section
 from requorum.inventory.fields import Field
 from tests.backup import stored

@@ -10,12 +10,12 @@ import pytest
 
 from lab.programs import run
 from lab.tools import promtool
-from requorum.backups import catalog, freshness
-from requorum.backups.timelines.history import read_history
-from requorum.backups.timelines.listing import list_recent
-from requorum.etcdfiles.wal import waldir
+from requorum.etcd.wal import waldir
+from requorum.features.backups import catalog, freshness
+from requorum.features.backups.commands.prune import prune_store
+from requorum.features.backups.timelines.history import read_history
+from requorum.features.backups.timelines.listing import list_recent
 from requorum.inventory.backups import Retention
-from requorum.operations.backup.prune import prune_store
 from tests.cli.conftest import copies, crashed_one, one, requorum, starts_etcd
 from tests.cli.process import finding_codes
 from tests.cli.test_check import CONTRIB

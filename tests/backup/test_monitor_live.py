@@ -6,9 +6,9 @@ import signal
 import pytest
 from pyrage import x25519
 
-from requorum.operations.backup import heartbeat
+from requorum.features.backups.commands import heartbeat
+from requorum.features.rehearsal import cluster
 from requorum.operations.hosts import HostSelection
-from requorum.rehearsal import cluster
 from tests.cli.conftest import requorum, starts_etcd
 from tests.cli.process import finding_codes, wait_until, warning_codes
 from tests.cli.test_alarms import made, put

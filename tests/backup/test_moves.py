@@ -5,8 +5,9 @@ import shutil
 
 import pytest
 
-from requorum.errors import RequorumError
-from requorum.operations import hosts, restore
+from requorum.base.errors import RequorumError
+from requorum.features.restore import restore
+from requorum.operations import hosts
 from requorum.operations.hosts import HostSelection
 from requorum.operations.operator import Operator
 from tests.backup.recovery_site import new_key, sites

@@ -9,8 +9,8 @@ from pathlib import Path
 import pytest
 
 from lab.machines import rootfs
-from requorum.backups import due
-from requorum.backups.schedule import environment, units
+from requorum.features.backups import due
+from requorum.features.backups.schedule import environment, units
 from requorum.inventory import backup_section
 from requorum.inventory.backups import parse_time_of_day
 from requorum.inventory.fields import Field

@@ -9,15 +9,15 @@ from pathlib import Path
 import pytest
 
 from lab.machines import rootfs
-from requorum.backups import catalog, failed_uploads
-from requorum.backups.stores.base import StoreError, partial_key
-from requorum.backups.stores.opening import open_stores
-from requorum.backups.timelines import records
+from requorum.features.backups import catalog, failed_uploads
+from requorum.features.backups.commands.prune import prune_store
+from requorum.features.backups.stores.base import StoreError, partial_key
+from requorum.features.backups.stores.opening import open_stores
+from requorum.features.backups.timelines import records
 from requorum.hosts.parallel import parallel_map
 from requorum.inventory import backup_section
 from requorum.inventory.backups import Retention
 from requorum.inventory.fields import Field
-from requorum.operations.backup.prune import prune_store
 from requorum.operations.hosts import HostSelection
 from tests.backup.signing import new_signer
 from tests.backup.stored import SNAPSHOT, check, contents, directory_store, ids, loaded, manifest, upload, write

@@ -8,13 +8,14 @@ from dataclasses import replace
 
 import pytest
 
-from requorum.backups.archive import shipments
-from requorum.etcdfiles.replay import simulate
-from requorum.etcdfiles.wal import waldir
+from requorum.etcd.replay import simulate
+from requorum.etcd.wal import waldir
+from requorum.features.backups.archive import shipments
+from requorum.features.rehearsal.gateway import b64
+from requorum.features.restore import restore
 from requorum.hosts.parallel import in_background
-from requorum.operations import hosts, restore
+from requorum.operations import hosts
 from requorum.operations.operator import Operator
-from requorum.rehearsal.gateway import b64
 from requorum.survey.compare import recorded
 from tests.backup import test_archive
 

@@ -5,7 +5,7 @@ from random import Random
 
 import pytest
 
-from requorum.rehearsal import wreck
+from requorum.features.rehearsal import wreck
 from tests.backup import proxy as faults
 from tests.backup import recovery_site
 from tests.backup.recovery_site import alter, new_key

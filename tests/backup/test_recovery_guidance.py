@@ -10,7 +10,7 @@ import time
 import pytest
 import yaml
 
-from requorum.runtime.polling import wait_until
+from requorum.base.runtime.polling import wait_until
 from tests.backup import recovery_site
 from tests.backup.recovery_site import new_key
 from tests.damage import cases

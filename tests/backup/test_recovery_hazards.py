@@ -6,7 +6,7 @@ import shutil
 
 import pytest
 
-from requorum.backups.schedule import node_files
+from requorum.features.backups.schedule import node_files
 from requorum.inventory.find import open_inventory
 from tests.backup import recovery_site
 

@@ -4,8 +4,8 @@ import subprocess
 
 import pytest
 
-from requorum.rehearsal import cluster
-from requorum.rehearsal.gateway import b64
+from requorum.features.rehearsal import cluster
+from requorum.features.rehearsal.gateway import b64
 from tests.backup import test_archive
 
 pytestmark = pytest.mark.etcd

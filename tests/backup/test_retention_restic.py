@@ -18,10 +18,10 @@ import pytest
 from cryptography.hazmat.primitives.ciphers import Cipher, algorithms, modes
 from cryptography.hazmat.primitives.poly1305 import Poly1305
 
-from requorum.backups import catalog, prune_plan
-from requorum.backups.manifest import format_time
+from requorum.features.backups import catalog, prune_plan
+from requorum.features.rehearsal import debian
 from requorum.inventory.backups import Retention
-from requorum.rehearsal import debian
+from requorum.reports.backup_manifest import format_time
 from tests.backup import stored
 from tests.backup.stored import DAY, NOW
 

@@ -7,11 +7,11 @@ import subprocess
 
 import pytest
 
-from requorum.backups.schedule import environment, node_files, units
 from requorum.deployments import envfile
+from requorum.features.backups.commands.schedule import machines, plan
+from requorum.features.backups.schedule import environment, node_files, units
 from requorum.hosts.connection import LocalConnection
 from requorum.inventory.find import open_inventory
-from requorum.operations.backup.schedule import machines, plan
 from tests.backup.recovery_site import new_key
 from tests.cli import process
 from tests.cli.process import CommandResult, Requorum, logged_error

@@ -7,12 +7,12 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from requorum.errors import UsageError
+from requorum.base.errors import UsageError
+from requorum.base.serialization import yaml_writer
 from requorum.inventory import backup_section, yaml_tree
 from requorum.inventory.backups import Retention, StoreSettings, parse_period, parse_store
 from requorum.inventory.fields import Field
 from requorum.inventory.find import open_inventory
-from requorum.serialization import yaml_writer
 
 RECIPIENT = "age1" + "q" * 58
 FULL = f"""

@@ -11,11 +11,11 @@ from pathlib import Path
 import pyrage
 import pytest
 
-from requorum.backups.stores import signatures
+from requorum.features.backups.commands.setup import keys
+from requorum.features.backups.stores import signatures
 from requorum.inventory import kit_file
 from requorum.inventory.backups import Signing
 from requorum.inventory.find import open_inventory
-from requorum.operations.backup.setup import keys
 from requorum.operations.hosts import HostSelection
 from tests import suggested
 from tests.backup.recovery_site import Site, new_key, sites  # noqa: F401

@@ -13,16 +13,16 @@ from random import Random
 import pytest
 import yaml
 
-from requorum.backups import due
-from requorum.backups.archive import layout, upkeep
-from requorum.backups.stores import signatures
-from requorum.backups.stores.opening import open_stores
-from requorum.errors import RequorumError, UsageError
+from requorum.base.errors import RequorumError, UsageError
+from requorum.features.backups import due
+from requorum.features.backups.archive import layout, upkeep
+from requorum.features.backups.commands import listing, prune, targets, verify
+from requorum.features.backups.commands.schedule import first_key
+from requorum.features.backups.stores import signatures
+from requorum.features.backups.stores.opening import open_stores
+from requorum.features.rehearsal import cluster
 from requorum.inventory import signers
 from requorum.inventory.backups import Retention, StoreSettings
-from requorum.operations.backup import listing, prune, targets, verify
-from requorum.operations.backup.schedule import first_key
-from requorum.rehearsal import cluster
 from tests.backup import archiving, test_archive, test_timelines
 from tests.backup.signing import new_signer
 from tests.cli.process import finding_codes, warning_codes

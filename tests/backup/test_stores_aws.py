@@ -8,9 +8,9 @@ import traceback
 
 import pytest
 
-from requorum.backups.stores import aws_config
-from requorum.backups.stores.aws_config import ConfigError
-from requorum.backups.stores.aws_credentials import Provider
+from requorum.features.backups.stores import aws_config
+from requorum.features.backups.stores.aws_config import ConfigError
+from requorum.features.backups.stores.aws_credentials import Provider
 from requorum.inventory.backups import StoreSettings
 from tests.backup.proxy import Fault, running
 

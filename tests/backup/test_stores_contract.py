@@ -5,10 +5,10 @@ import random
 
 import pytest
 
-from requorum.backups.stores.base import CHUNK_BYTES, Missing, StoreError
-from requorum.backups.stores.opening import open_stores
-from requorum.backups.stores.s3 import PART_BYTES
-from requorum.backups.stores.ssh import BLOCK_BYTES
+from requorum.features.backups.stores.base import CHUNK_BYTES, Missing, StoreError
+from requorum.features.backups.stores.opening import open_stores
+from requorum.features.backups.stores.s3 import PART_BYTES
+from requorum.features.backups.stores.ssh import BLOCK_BYTES
 from requorum.hosts.connection import Connections
 from requorum.hosts.parallel import parallel_map
 from requorum.hosts.ssh.address import Address

@@ -12,14 +12,14 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from requorum.backups.stores.base import FULL_HINT, Denied, Missing, StoreError
-from requorum.backups.stores.opening import open_stores
-from requorum.backups.stores.ssh import SshStore, parse_listing
+from requorum.base.runtime.polling import wait_until
+from requorum.features.backups.stores.base import FULL_HINT, Denied, Missing, StoreError
+from requorum.features.backups.stores.opening import open_stores
+from requorum.features.backups.stores.ssh import SshStore, parse_listing
 from requorum.hosts.connection import Connections
 from requorum.hosts.rpc.codec import ProtocolError
 from requorum.hosts.ssh.address import HERE, Address
 from requorum.inventory.backups import StoreSettings
-from requorum.runtime.polling import wait_until
 
 MIB = bytes(1 << 20)
 
@@ -66,7 +66,7 @@ def test_foreign_files_are_harmless(store):
 def test_a_killed_writer_leaves_only_a_listed_temporary_file(store):
     code = """
 import sys
-from requorum.backups.stores.opening import StoreSettings, open_stores
+from requorum.features.backups.stores.opening import StoreSettings, open_stores
 with open_stores([StoreSettings(url=sys.argv[1])]) as (store,):
     store.put("a/b", iter(lambda: sys.stdin.buffer.read(1 << 20), b""))
 """

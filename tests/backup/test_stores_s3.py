@@ -12,16 +12,16 @@ import traceback
 import pytest
 
 from lab.servers.minio import KMS_KEY, SECRET_KEY
-from requorum.backups.stores.base import FULL_HINT, Denied, StoreError, put_retrying
-from requorum.backups.stores.s3 import PART_BYTES, S3Store
+from requorum.base.runtime.polling import wait_until
+from requorum.features.backups.stores.base import FULL_HINT, Denied, StoreError, put_retrying
+from requorum.features.backups.stores.s3 import PART_BYTES, S3Store
 from requorum.hosts.parallel import parallel_map
-from requorum.runtime.polling import wait_until
 from tests.backup.proxy import FULL, STALL, UNAVAILABLE, Fault
 
 LARGE = random.Random(1).randbytes(PART_BYTES + 1)
 OPEN = """
 import sys
-from requorum.backups.stores.s3 import S3Store, StoreSettings
+from requorum.features.backups.stores.s3 import S3Store, StoreSettings
 store = S3Store(StoreSettings(url=sys.argv[1], endpoint=sys.argv[2]), 3000)
 """
 

@@ -7,13 +7,13 @@ from dataclasses import replace
 
 import pytest
 
-from requorum.history.objects.selection import Selector
+from requorum.features.objects.commands import queries
+from requorum.features.objects.commands.opening import Inputs
+from requorum.features.objects.selection import Selector
+from requorum.features.rehearsal import cluster
+from requorum.features.rehearsal.gateway import b64
+from requorum.features.restore.restore import plan_restore
 from requorum.operations import hosts
-from requorum.operations.objects import queries
-from requorum.operations.objects.opening import Inputs
-from requorum.operations.restore import plan_restore
-from requorum.rehearsal import cluster
-from requorum.rehearsal.gateway import b64
 from tests.backup import test_archive
 from tests.backup.test_archive import iso
 

@@ -7,8 +7,8 @@ import time
 import pyrage
 import pytest
 
-from requorum.operations.backup.archive import run
-from requorum.rehearsal import cluster
+from requorum.features.backups.commands.archive import run
+from requorum.features.rehearsal import cluster
 from tests.backup import archiving, test_archive
 from tests.cli.process import finding_codes
 

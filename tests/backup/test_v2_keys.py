@@ -3,9 +3,9 @@
 import json
 import urllib.request
 
-from requorum.etcdfiles import datadir
+from requorum.etcd import datadir
+from requorum.features.backups.commands import members, v2_keys
 from requorum.operations import hosts
-from requorum.operations.backup import members, v2_keys
 from tests.backup.creating import finish, running, warning_codes
 
 

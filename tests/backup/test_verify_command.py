@@ -15,12 +15,12 @@ from types import SimpleNamespace
 import pytest
 
 from lab.tools import packers
-from requorum.backups import catalog, freshness
-from requorum.backups.stores.opening import open_stores
+from requorum.base.runtime.polling import attempts
+from requorum.features.backups import catalog, freshness
+from requorum.features.backups.stores.opening import open_stores
+from requorum.features.rehearsal import cluster
+from requorum.features.rehearsal.gateway import Gateway
 from requorum.inventory.backups import StoreSettings
-from requorum.rehearsal import cluster
-from requorum.rehearsal.gateway import Gateway
-from requorum.runtime.polling import attempts
 from tests.backup import single_etcd
 from tests.backup.proxy import Fault
 from tests.backup.single_etcd import backup_command, wrapped_tools

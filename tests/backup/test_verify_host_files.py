@@ -10,12 +10,12 @@ import yaml
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
-from requorum.backups.redaction import remove_secrets
-from requorum.errors import RequorumError
+from requorum.base.errors import RequorumError
+from requorum.features.backups.commands import encryption_keys, host_files
+from requorum.features.backups.redaction import remove_secrets
+from requorum.features.rehearsal import cluster
 from requorum.hosts.connection import LocalConnection
 from requorum.operations import hosts
-from requorum.operations.backup import encryption_keys, host_files
-from requorum.rehearsal import cluster
 
 SECRETS = [
     "ETCDCTL_USER=root:hunter2",

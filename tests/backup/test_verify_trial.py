@@ -6,8 +6,8 @@ from dataclasses import replace
 import pytest
 
 from lab.tools import etcds
-from requorum.operations.backup import encryption_keys
-from requorum.operations.backup.trial_restore import CouldNotCheck, trial_restore
+from requorum.features.backups.commands import encryption_keys
+from requorum.features.backups.commands.trial_restore import CouldNotCheck, trial_restore
 from tests.backup import single_etcd
 from tests.backup.single_etcd import wrapped_tools
 

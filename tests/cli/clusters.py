@@ -7,14 +7,14 @@ from collections.abc import Sequence
 from dataclasses import dataclass, field, replace
 from pathlib import Path
 
-from requorum.etcdfiles import datadir
-from requorum.etcdfiles.faults import EtcdFileError
-from requorum.etcdfiles.mvcc import dbfile
-from requorum.etcdfiles.wal import scan, waldir
-from requorum.rehearsal import cluster, wreck
-from requorum.rehearsal.cluster import Member
-from requorum.rehearsal.gateway import Gateway
-from requorum.rehearsal.load import Load, Operation
+from requorum.etcd import datadir
+from requorum.etcd.faults import EtcdFileError
+from requorum.etcd.mvcc import dbfile
+from requorum.etcd.wal import scan, waldir
+from requorum.features.rehearsal import cluster, wreck
+from requorum.features.rehearsal.cluster import Member
+from requorum.features.rehearsal.gateway import Gateway
+from requorum.features.rehearsal.load import Load, Operation
 from tests.fixtures.killing import db_revisions, kill_when
 from tests.limits import scaled_timeout
 

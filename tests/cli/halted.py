@@ -12,7 +12,7 @@ import sys
 from typing import Any
 
 from requorum.cli import main
-from requorum.run.state.journal import Journal
+from requorum.runs.state.journal import Journal
 
 
 def halt_at(number: signal.Signals, event: str, kind: str, count: int) -> None:

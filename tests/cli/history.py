@@ -3,8 +3,8 @@
 import shutil
 from dataclasses import dataclass, replace
 
+from requorum.features.rehearsal.gateway import Gateway, b64
 from requorum.hosts.system import processes
-from requorum.rehearsal.gateway import Gateway, b64
 
 from . import clusters
 

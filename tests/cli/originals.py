@@ -6,9 +6,9 @@ from dataclasses import dataclass, field
 from pathlib import Path
 
 from requorum.deployments.run_names import HELD
-from requorum.rehearsal import wreck
-from requorum.rehearsal.cluster import Member
-from requorum.rehearsal.gateway import Gateway, RequestFailed
+from requorum.features.rehearsal import wreck
+from requorum.features.rehearsal.cluster import Member
+from requorum.features.rehearsal.gateway import Gateway, RequestFailed
 
 from .clusters import Cluster
 from .process import wait_until

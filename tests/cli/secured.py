@@ -7,7 +7,7 @@ from dataclasses import dataclass, field
 
 from lab.machines import certificates
 from lab.programs import run
-from requorum.rehearsal import cluster
+from requorum.features.rehearsal import cluster
 
 from . import clusters
 from .process import wait_until

@@ -9,9 +9,9 @@ from pathlib import Path
 import pytest
 
 from lab.tools import etcds
-from requorum.rehearsal import cluster
-from requorum.rehearsal.cluster import Member
-from requorum.rehearsal.gateway import Gateway, RequestFailed, b64
+from requorum.features.rehearsal import cluster
+from requorum.features.rehearsal.cluster import Member
+from requorum.features.rehearsal.gateway import Gateway, RequestFailed, b64
 
 from . import clusters
 from .clusters import Cluster

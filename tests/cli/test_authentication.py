@@ -9,8 +9,8 @@ import pytest
 
 from lab.tools import etcds
 from requorum import operations
-from requorum.etcdfiles.wal import scan, waldir
-from requorum.rehearsal import cluster
+from requorum.etcd.wal import scan, waldir
+from requorum.features.rehearsal import cluster
 
 from . import secured
 from .clusters import db_revision

@@ -7,7 +7,7 @@ from pathlib import Path
 
 import pytest
 
-from requorum.rehearsal import wreck
+from requorum.features.rehearsal import wreck
 
 from .clusters import Cluster
 from .process import Requorum, finding_codes

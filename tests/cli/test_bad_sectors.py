@@ -17,16 +17,16 @@ from pathlib import Path
 import pytest
 
 from lab.machines import rootfs
-from requorum.datafiles.files import files_of
-from requorum.etcdfiles import datadir, faults
-from requorum.etcdfiles.bolt import bbolt
-from requorum.etcdfiles.mvcc import dbfile, verify
-from requorum.etcdfiles.wal import scan, waldir
-from requorum.etcdfiles.wal.scan import Record
+from requorum.etcd import datadir, faults
+from requorum.etcd.bolt import bbolt
+from requorum.etcd.mvcc import dbfile, verify
+from requorum.etcd.wal import scan, waldir
+from requorum.etcd.wal.scan import Record
+from requorum.features.salvage import salvaging
 from requorum.hosts.connection import Connections
 from requorum.hosts.ssh.address import Address
 from requorum.operations.survey import survey_dirs
-from requorum.survey import salvaging
+from requorum.survey.datafiles.files import files_of
 from tests.cli.slow_hosts import SlowHosts
 
 from .process import Requorum, finding_codes

@@ -4,11 +4,11 @@ import shutil
 
 import pytest
 
+from requorum.features.rehearsal import wreck
 from requorum.operations.cleanup import clean_up
 from requorum.operations.hosts import HostSelection
 from requorum.operations.operator import Operator
-from requorum.rehearsal import wreck
-from requorum.run.history import data_extent
+from requorum.runs.history import data_extent
 from tests.unit.refusals import refuses
 
 from . import clusters, history

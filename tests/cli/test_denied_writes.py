@@ -9,9 +9,9 @@ import urllib.request
 import pytest
 
 from lab.tools import etcds
-from requorum.etcdfiles.mvcc import dbfile
-from requorum.etcdfiles.replay import permissions, requests, simulate
-from requorum.etcdfiles.wal import waldir
+from requorum.etcd.mvcc import dbfile
+from requorum.etcd.replay import permissions, requests, simulate
+from requorum.etcd.wal import waldir
 from requorum.survey.readers import applied_index, cache
 
 from . import secured

@@ -9,9 +9,9 @@ from pathlib import Path
 
 import pytest
 
-from requorum.etcdfiles.wal import waldir
-from requorum.rehearsal import cluster, wreck
-from requorum.rehearsal.gateway import b64
+from requorum.etcd.wal import waldir
+from requorum.features.rehearsal import cluster, wreck
+from requorum.features.rehearsal.gateway import b64
 
 from . import clusters
 from .clusters import Cluster

@@ -5,7 +5,7 @@ import time
 
 import pytest
 
-from requorum.rehearsal import cluster
+from requorum.features.rehearsal import cluster
 
 from . import history
 from .clusters import Cluster

@@ -15,9 +15,9 @@ from pathlib import Path
 
 import pytest
 
-from requorum.distributions.values import DEFAULT_ROOTS
-from requorum.rehearsal import wreck
-from requorum.rehearsal.gateway import RequestFailed, b64
+from requorum.deployments.distributions.values import DEFAULT_ROOTS
+from requorum.features.rehearsal import wreck
+from requorum.features.rehearsal.gateway import RequestFailed, b64
 
 from .clusters import Cluster
 from .process import Requorum

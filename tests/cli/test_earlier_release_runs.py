@@ -8,7 +8,7 @@ from pathlib import Path
 import pytest
 
 from lab.tools import etcds
-from requorum.rehearsal import cluster, wreck
+from requorum.features.rehearsal import cluster, wreck
 
 from .process import Requorum
 

@@ -7,7 +7,7 @@ from pathlib import Path
 
 import pytest
 
-from requorum.rehearsal.cluster import free_ports
+from requorum.features.rehearsal.cluster import free_ports
 from tests import suggested
 
 from . import clusters

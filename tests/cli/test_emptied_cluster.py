@@ -4,7 +4,7 @@ import shutil
 
 import pytest
 
-from requorum.rehearsal import cluster
+from requorum.features.rehearsal import cluster
 
 pytestmark = [pytest.mark.etcd, pytest.mark.slow]
 

@@ -7,8 +7,8 @@ import tarfile
 import msgspec
 import pytest
 
-from requorum.evidence.salvage import KeySample, SalvageSummary
-from requorum.run.history import key_names
+from requorum.runs.history import key_names
+from requorum.survey.evidence.salvage import KeySample, SalvageSummary
 from requorum.verdict.explain.salvage import warnings
 
 from .test_restore_at import at, shop  # noqa: F401 - a fixture

@@ -8,7 +8,7 @@ import socket
 import pytest
 from ruamel.yaml import YAML
 
-from requorum.rehearsal import wreck
+from requorum.features.rehearsal import wreck
 from tests.limits import scaled_timeout
 
 from . import clusters

@@ -16,10 +16,10 @@ from pathlib import Path
 
 import pytest
 
+from requorum.features.rehearsal import cluster
+from requorum.features.rehearsal.cluster import Member
 from requorum.hosts.system import append_only
-from requorum.rehearsal import cluster
-from requorum.rehearsal.cluster import Member
-from requorum.run.state.journal import RESERVED_BYTES
+from requorum.runs.state.journal import RESERVED_BYTES
 
 from . import clusters
 from .clusters import Cluster

@@ -8,8 +8,8 @@ from pathlib import Path
 
 import pytest
 
+from requorum.features.rehearsal import wreck
 from requorum.hosts.system import member_files
-from requorum.rehearsal import wreck
 
 from . import clusters
 from .clusters import MB, Cluster

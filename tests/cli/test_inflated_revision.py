@@ -6,8 +6,8 @@ import pytest
 import yaml
 
 from lab.programs import run
-from requorum.rehearsal import cluster
-from requorum.rehearsal.gateway import b64
+from requorum.features.rehearsal import cluster
+from requorum.features.rehearsal.gateway import b64
 from tests.damage import bits, rawdisk
 
 from .clusters import db_revision

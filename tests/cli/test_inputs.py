@@ -9,12 +9,12 @@ from pathlib import Path
 
 import pytest
 
-from requorum.datafiles.files import files_of
-from requorum.errors import RequorumError
+from requorum.base.errors import RequorumError
+from requorum.features.rehearsal import cluster as members
+from requorum.features.rehearsal import damage
 from requorum.operations.hosts import HostSelection, open_cluster
 from requorum.operations.survey import survey_hosts
-from requorum.rehearsal import cluster as members
-from requorum.rehearsal import damage
+from requorum.survey.datafiles.files import files_of
 from tests.backup import recovery_site
 from tests.backup.recovery_site import Site, new_key
 

@@ -8,8 +8,8 @@ from contextlib import closing
 import pytest
 
 from lab.tools import etcds
+from requorum.features.rehearsal.gateway import Gateway, b64
 from requorum.hosts.rpc import codec, validation
-from requorum.rehearsal.gateway import Gateway, b64
 from requorum.survey.readers import leased_keys
 from requorum.survey.readers.source_state import State
 from tests.backup import test_archive

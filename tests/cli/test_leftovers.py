@@ -12,10 +12,10 @@ from typing import Any
 
 import pytest
 
-from requorum.etcdfiles.replay import v2keys
+from requorum.etcd.replay import v2keys
+from requorum.features.rehearsal import wreck
+from requorum.features.rehearsal.gateway import RequestFailed, b64
 from requorum.hosts.system import processes
-from requorum.rehearsal import wreck
-from requorum.rehearsal.gateway import RequestFailed, b64
 from requorum.survey.readers import leftovers
 
 from . import clusters, originals

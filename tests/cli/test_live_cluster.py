@@ -9,10 +9,10 @@ from typing import Any
 
 import pytest
 
-from requorum.etcdfiles.mvcc import verify
-from requorum.rehearsal import cluster, wreck
-from requorum.rehearsal.gateway import b64
-from requorum.rehearsal.load import Load
+from requorum.etcd.mvcc import verify
+from requorum.features.rehearsal import cluster, wreck
+from requorum.features.rehearsal.gateway import b64
+from requorum.features.rehearsal.load import Load
 from tests.limits import scaled_timeout
 
 from . import clusters

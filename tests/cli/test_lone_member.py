@@ -4,8 +4,8 @@ import shutil
 
 import pytest
 
-from requorum.rehearsal import wreck
-from requorum.runtime.polling import wait_until
+from requorum.base.runtime.polling import wait_until
+from requorum.features.rehearsal import wreck
 
 pytestmark = [pytest.mark.etcd, pytest.mark.slow]
 

@@ -13,12 +13,12 @@ from random import Random
 import pytest
 
 from lab.tools import etcds
-from requorum.etcdfiles.wal import waldir
+from requorum.etcd.wal import waldir
+from requorum.features.rehearsal import cluster, damage
+from requorum.features.rehearsal.gateway import b64
 from requorum.hosts.connection import LocalConnection
 from requorum.hosts.system import processes
-from requorum.rehearsal import cluster, damage
-from requorum.rehearsal.gateway import b64
-from requorum.run.state import lock
+from requorum.runs.state import lock
 
 from .clusters import Cluster
 from .process import Requorum, argv, wait_until, warning_codes

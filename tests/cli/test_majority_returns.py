@@ -4,7 +4,7 @@ import shlex
 
 import pytest
 
-from requorum.rehearsal import cluster
+from requorum.features.rehearsal import cluster
 from tests import suggested
 
 from .test_names import UNREACHABLE

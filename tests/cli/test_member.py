@@ -6,8 +6,8 @@ import subprocess
 import pytest
 
 from lab.programs import run
-from requorum.rehearsal import cluster
-from requorum.rehearsal.gateway import Gateway
+from requorum.features.rehearsal import cluster
+from requorum.features.rehearsal.gateway import Gateway
 
 from .history import b64, write
 from .process import wait_until

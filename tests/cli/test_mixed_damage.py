@@ -7,10 +7,10 @@ from random import Random
 
 import pytest
 
-from requorum.etcdfiles import datadir
-from requorum.etcdfiles.mvcc import dbfile
-from requorum.etcdfiles.wal import waldir
-from requorum.rehearsal import damage, wreck
+from requorum.etcd import datadir
+from requorum.etcd.mvcc import dbfile
+from requorum.etcd.wal import waldir
+from requorum.features.rehearsal import damage, wreck
 
 from .process import Requorum, finding_codes
 

@@ -2,7 +2,7 @@
 
 import pytest
 
-from requorum.rehearsal import cluster
+from requorum.features.rehearsal import cluster
 
 from . import clusters
 

@@ -10,10 +10,10 @@ import pytest
 from lab.programs import run
 from lab.servers import apiserver
 from lab.servers.apiserver import NODES
-from requorum.evidence.model import SHUTDOWN
-from requorum.procedures.shutdown import SNAPSHOTS_KEPT
-from requorum.rehearsal import cluster
-from requorum.run.steps.power.back_up import NAME
+from requorum.features.power.plans.shutdown import SNAPSHOTS_KEPT
+from requorum.features.power.steps.back_up import NAME
+from requorum.features.rehearsal import cluster
+from requorum.survey.evidence.model import SHUTDOWN
 from tests.contract.test_kubernetes_api import NAMES, STRIP, register
 
 pytestmark = pytest.mark.slow

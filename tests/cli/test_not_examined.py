@@ -6,7 +6,7 @@ import socket
 
 import pytest
 
-from requorum.rehearsal import cluster
+from requorum.features.rehearsal import cluster
 
 from . import secured
 from .process import finding_codes, wait_until

@@ -7,12 +7,12 @@ from contextlib import ExitStack
 
 import pytest
 
-from requorum.datafiles.files import DataFiles
-from requorum.etcdfiles.mvcc import live_db
-from requorum.history import reading
+from requorum.etcd.mvcc import live_db
+from requorum.features.objects.history import reading
+from requorum.features.rehearsal import cluster as members
+from requorum.features.rehearsal.gateway import b64
 from requorum.hosts.connection import LocalConnection
-from requorum.rehearsal import cluster as members
-from requorum.rehearsal.gateway import b64
+from requorum.survey.datafiles.files import DataFiles
 from tests.history.test_commands import codes, titles
 from tests.salvage.test_fill import destroy, items
 

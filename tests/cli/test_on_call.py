@@ -12,9 +12,9 @@ import pytest
 import yaml
 
 from lab.programs import run
-from requorum.rehearsal import cluster
-from requorum.rehearsal.gateway import Gateway
-from requorum.runtime.polling import attempts
+from requorum.base.runtime.polling import attempts
+from requorum.features.rehearsal import cluster
+from requorum.features.rehearsal.gateway import Gateway
 from tests.fleet.recovery_site import lost_writes
 from tests.limits import scaled_timeout
 

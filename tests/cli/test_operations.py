@@ -10,8 +10,8 @@ from pathlib import Path
 
 import pytest
 
-from requorum.etcdfiles.mvcc import dbfile
-from requorum.rehearsal.gateway import b64
+from requorum.etcd.mvcc import dbfile
+from requorum.features.rehearsal.gateway import b64
 
 from .clusters import Cluster
 from .process import Requorum

@@ -7,10 +7,10 @@ from random import Random
 
 import pytest
 
-from requorum.etcdfiles import protowire
-from requorum.etcdfiles.mvcc import dbfile
-from requorum.etcdfiles.wal import first_start
-from requorum.rehearsal.gateway import b64
+from requorum.etcd import protowire
+from requorum.etcd.mvcc import dbfile
+from requorum.etcd.wal import first_start
+from requorum.features.rehearsal.gateway import b64
 from requorum.verdict.decide import decide
 from tests.unit import evidence
 

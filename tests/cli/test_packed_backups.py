@@ -12,10 +12,6 @@ from pathlib import Path
 import pytest
 
 from lab.tools import packers
-from requorum.datafiles import workspace
-from requorum.datafiles.files import DataFiles
-from requorum.datafiles.unpacking import archives, layers
-from requorum.evidence.codes import NOT_UNPACKED_CODES
 from requorum.hosts import transfer
 from requorum.hosts.connection import LocalConnection, SshConnection
 from requorum.hosts.location import Location
@@ -24,6 +20,10 @@ from requorum.hosts.shell.root_shells import RootShells
 from requorum.hosts.ssh.address import Address
 from requorum.hosts.system import files
 from requorum.survey import gather
+from requorum.survey.datafiles import workspace
+from requorum.survey.datafiles.files import DataFiles
+from requorum.survey.datafiles.unpacking import archives, layers
+from requorum.survey.evidence.codes import NOT_UNPACKED_CODES
 from requorum.survey.readers import data_dir, wal
 from requorum.survey.snapshots.candidates import BackupReader
 from requorum.verdict.checks import packing

@@ -13,9 +13,9 @@ from dataclasses import replace
 import pytest
 from markdown_it import MarkdownIt
 
-from requorum.rehearsal import cluster
-from requorum.rehearsal.audit import audit
-from requorum.rehearsal.load import Load
+from requorum.features.rehearsal import cluster
+from requorum.features.rehearsal.audit import audit
+from requorum.features.rehearsal.load import Load
 from tests.fixtures.killing import db_revisions
 from tests.limits import scaled_timeout
 

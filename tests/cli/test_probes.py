@@ -9,7 +9,7 @@ import pytest
 from lab.programs import run
 from lab.tools import conda
 from requorum import operations
-from requorum.etcdfiles.mvcc import users
+from requorum.etcd.mvcc import users
 from requorum.hosts.credentials import Credentials
 from requorum.hosts.shell.connection import Shell
 from requorum.hosts.system import net

@@ -9,10 +9,10 @@ from random import Random
 
 import pytest
 
+from requorum.base.errors import Refused
 from requorum.cli.registry import cli
 from requorum.cli.terminal import console, current_call
-from requorum.errors import Refused
-from requorum.rehearsal import damage
+from requorum.features.rehearsal import damage
 from tests import suggested
 
 from . import clusters

@@ -7,9 +7,9 @@ from pathlib import Path
 
 import pytest
 
-from requorum.rehearsal import cluster, wreck
-from requorum.rehearsal.cluster import Member
-from requorum.rehearsal.gateway import Gateway
+from requorum.features.rehearsal import cluster, wreck
+from requorum.features.rehearsal.cluster import Member
+from requorum.features.rehearsal.gateway import Gateway
 
 from . import clusters
 from .clusters import Cluster

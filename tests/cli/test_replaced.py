@@ -6,7 +6,7 @@ from random import Random
 
 import pytest
 
-from requorum.rehearsal import cluster, damage, wreck
+from requorum.features.rehearsal import cluster, damage, wreck
 
 from . import clusters
 from .clusters import Cluster

@@ -7,9 +7,9 @@ import signal
 import pytest
 
 from lab.tools import etcds
-from requorum.etcdfiles.mvcc import dbfile
-from requorum.rehearsal import cluster as members
-from requorum.rehearsal.gateway import RequestFailed, b64
+from requorum.etcd.mvcc import dbfile
+from requorum.features.rehearsal import cluster as members
+from requorum.features.rehearsal.gateway import RequestFailed, b64
 from tests import suggested
 
 from . import clusters, history, secured

@@ -11,9 +11,9 @@ from pathlib import Path
 import pytest
 
 from lab.tools import etcds
-from requorum.etcdfiles.mvcc.rewind import LEASE_SECONDS
-from requorum.rehearsal import cluster as members
-from requorum.rehearsal.gateway import Gateway, RequestFailed, b64
+from requorum.etcd.mvcc.rewind import LEASE_SECONDS
+from requorum.features.rehearsal import cluster as members
+from requorum.features.rehearsal.gateway import Gateway, RequestFailed, b64
 from requorum.survey.readers import lost_keys
 
 from . import clusters, history, secured

@@ -10,11 +10,11 @@ from typing import Any
 
 import pytest
 
-from requorum.etcdfiles.mvcc import dbfile
-from requorum.rehearsal import cluster
-from requorum.rehearsal.cluster import Member
-from requorum.rehearsal.gateway import b64
-from requorum.rehearsal.load import Load
+from requorum.etcd.mvcc import dbfile
+from requorum.features.rehearsal import cluster
+from requorum.features.rehearsal.cluster import Member
+from requorum.features.rehearsal.gateway import b64
+from requorum.features.rehearsal.load import Load
 from tests.limits import scaled_timeout
 
 from .clusters import Cluster, db_revision

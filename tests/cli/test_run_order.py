@@ -6,7 +6,7 @@ from dataclasses import replace
 
 import pytest
 
-from requorum.run.history import run_order
+from requorum.runs.history import run_order
 from tests.unit.test_plan_regressions import REBUILD
 
 from . import clusters, history

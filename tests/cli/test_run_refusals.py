@@ -6,7 +6,7 @@ from urllib.parse import urlsplit
 
 import pytest
 
-from requorum.rehearsal import wreck
+from requorum.features.rehearsal import wreck
 
 from . import clusters, history
 from .terminal import dialogue

@@ -9,21 +9,21 @@ from random import Random
 
 import pytest
 
-from requorum.errors import Refused
-from requorum.etcdfiles import datadir
-from requorum.etcdfiles.mvcc import dbfile
-from requorum.etcdfiles.wal import scan, waldir
-from requorum.evidence import codec
+from requorum.base.errors import Refused
+from requorum.etcd import datadir
+from requorum.etcd.mvcc import dbfile
+from requorum.etcd.wal import scan, waldir
+from requorum.features.rehearsal import cluster, damage
+from requorum.features.rehearsal.cluster import Member
+from requorum.features.rehearsal.gateway import RequestFailed, b64
 from requorum.hosts.connection import Connections, LocalConnection
 from requorum.hosts.ssh.address import HERE
-from requorum.procedures.model import Plan
-from requorum.rehearsal import cluster, damage
-from requorum.rehearsal.cluster import Member
-from requorum.rehearsal.gateway import RequestFailed, b64
-from requorum.run.state import journal
-from requorum.run.support import live_guard
-from requorum.run.support.context import Context
-from requorum.workbench import audit
+from requorum.plans.model import Plan
+from requorum.runs.state import journal
+from requorum.runs.support import live_guard
+from requorum.runs.support.context import Context
+from requorum.runs.workbench import audit
+from requorum.survey.evidence import codec
 
 from . import clusters
 from .clusters import Cluster

@@ -4,7 +4,7 @@ import shutil
 
 import pytest
 
-from requorum.errors import NoSource
+from requorum.base.errors import NoSource
 from tests.salvage.test_fill import destroy, items
 
 from . import clusters

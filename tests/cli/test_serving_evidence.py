@@ -5,7 +5,7 @@ import subprocess
 
 import pytest
 
-from requorum.rehearsal import cluster
+from requorum.features.rehearsal import cluster
 from tests.backup import recovery_site
 
 from .process import finding_codes, wait_until

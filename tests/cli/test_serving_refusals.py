@@ -8,10 +8,10 @@ import signal
 
 import pytest
 
+from requorum.features.rehearsal.cluster import free_ports
+from requorum.features.rehearsal.gateway import Gateway, RequestFailed, b64
 from requorum.hosts.connection import LocalConnection
-from requorum.rehearsal.cluster import free_ports
-from requorum.rehearsal.gateway import Gateway, RequestFailed, b64
-from requorum.run.state import lock
+from requorum.runs.state import lock
 from tests import suggested
 
 from . import clusters, history

@@ -14,13 +14,13 @@ from typing import Any
 import pytest
 
 from lab.tools import etcds
-from requorum.etcdfiles.mvcc import dbfile, verify
-from requorum.etcdfiles.wal import waldir
+from requorum.etcd.mvcc import dbfile, verify
+from requorum.etcd.wal import waldir
+from requorum.features.rehearsal import audit, cluster, damage
+from requorum.features.rehearsal.cluster import Member
+from requorum.features.rehearsal.gateway import RequestFailed
+from requorum.features.rehearsal.load import Load
 from requorum.hosts.system import processes
-from requorum.rehearsal import audit, cluster, damage
-from requorum.rehearsal.cluster import Member
-from requorum.rehearsal.gateway import RequestFailed
-from requorum.rehearsal.load import Load
 from tests.limits import scaled_timeout
 
 from . import clusters

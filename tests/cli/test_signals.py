@@ -22,7 +22,7 @@ SECRET = b"/history/"
 PROGRAM = """
 import os, signal, sys, threading, time
 from pathlib import Path
-from requorum.runtime import private_dirs
+from requorum.base.runtime import private_dirs
 from requorum.hosts import interrupts
 
 def main():

@@ -2,8 +2,8 @@
 
 import pytest
 
-from requorum.evidence.model import LogEvidence, Unknown
 from requorum.hosts.shell.connection import Shell
+from requorum.survey.evidence.model import LogEvidence, Unknown
 from requorum.survey.member import shell_fallback
 from tests.contract.test_hosts import open_local_session
 

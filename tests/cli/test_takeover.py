@@ -8,7 +8,7 @@ from typing import Any
 
 import pytest
 
-from requorum.rehearsal import wreck
+from requorum.features.rehearsal import wreck
 
 from .process import Requorum
 from .test_earlier_release_runs import NAMES, YES, ArchivedRun

@@ -2,7 +2,7 @@
 
 import pytest
 
-from requorum.rehearsal import cluster, wreck
+from requorum.features.rehearsal import cluster, wreck
 
 pytestmark = pytest.mark.etcd
 

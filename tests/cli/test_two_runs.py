@@ -6,9 +6,9 @@ from pathlib import Path
 
 import pytest
 
+from requorum.features.rehearsal.gateway import b64
 from requorum.hosts.connection import LocalConnection
-from requorum.rehearsal.gateway import b64
-from requorum.run.state import journal, lock
+from requorum.runs.state import journal, lock
 
 from . import clusters
 from .clusters import Cluster

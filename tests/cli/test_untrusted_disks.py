@@ -6,14 +6,14 @@ from pathlib import Path
 
 import pytest
 
-from requorum.etcdfiles.faults import EtcdFileError
-from requorum.etcdfiles.mvcc import dbfile
-from requorum.etcdfiles.wal import waldir
+from requorum.etcd.faults import EtcdFileError
+from requorum.etcd.mvcc import dbfile
+from requorum.etcd.wal import waldir
+from requorum.features.rehearsal import cluster, scenarios, wreck
+from requorum.features.rehearsal.cluster import Member
+from requorum.features.rehearsal.gateway import Gateway, RequestFailed, b64
+from requorum.features.rehearsal.load import Load
 from requorum.hosts.system import net
-from requorum.rehearsal import cluster, scenarios, wreck
-from requorum.rehearsal.cluster import Member
-from requorum.rehearsal.gateway import Gateway, RequestFailed, b64
-from requorum.rehearsal.load import Load
 from tests.limits import scaled_timeout
 
 from . import clusters

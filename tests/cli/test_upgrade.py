@@ -5,7 +5,7 @@ from pathlib import Path
 import pytest
 
 from lab.tools import etcds
-from requorum.rehearsal.gateway import Gateway
+from requorum.features.rehearsal.gateway import Gateway
 
 from . import clusters
 from .clusters import Cluster

@@ -14,10 +14,10 @@ from requorum.cli.registry import cli
 from requorum.cli.render import check
 from requorum.cli.render.verdict import print_verdict
 from requorum.cli.terminal import current_call
-from requorum.evidence.model import Unknown
+from requorum.features.rehearsal import damage
 from requorum.hosts.system.ending import Ending
-from requorum.rehearsal import damage
 from requorum.reports.status import Item
+from requorum.survey.evidence.model import Unknown
 from requorum.verdict.decide import decide
 from requorum.verdict.explain.summary import summarize
 from requorum.verdict.model import Finding

@@ -1,8 +1,8 @@
 """The screen that reports the verification of a recovered cluster."""
 
+from requorum.base.messages.reasons import Reason, with_warnings
 from requorum.cli.render.common import print_verification
-from requorum.messages.reasons import Reason, with_warnings
-from requorum.proof.prove import Proof
+from requorum.runs.verify.prove import Proof
 
 
 def test_warning_shared_by_members_is_printed_once(capsys):

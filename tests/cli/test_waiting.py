@@ -8,7 +8,7 @@ from pathlib import Path
 import pytest
 
 from requorum.cli.terminal import waiting
-from requorum.etcdfiles import checksum
+from requorum.etcd import checksum
 
 from .process import argv, finding_codes, wait_until
 from .slow_hosts import SlowHosts

@@ -21,10 +21,10 @@ from urllib.parse import urlsplit
 import click
 
 from lab.tools import etcds
-from requorum.etcdfiles.mvcc import dbfile
-from requorum.etcdfiles.replay import permissions, requests, simulate
-from requorum.etcdfiles.wal import waldir
-from requorum.rehearsal import cluster
+from requorum.etcd.mvcc import dbfile
+from requorum.etcd.replay import permissions, requests, simulate
+from requorum.etcd.wal import waldir
+from requorum.features.rehearsal import cluster
 from tests.cli.clusters import Cluster
 
 KEYS = (b"\0", b"a", b"a\0", b"aa", b"b", b"c", b"\xff", b"\xff\xff")

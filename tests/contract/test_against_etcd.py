@@ -13,16 +13,16 @@ from typing import Any
 
 import pytest
 
-from requorum.etcdfiles import datadir
-from requorum.etcdfiles.bolt import bbolt, tree
-from requorum.etcdfiles.messages import Entry, KeyValue
-from requorum.etcdfiles.mvcc import dbfile, records, verify
-from requorum.etcdfiles.raft import identity, snapfile
-from requorum.etcdfiles.replay import matching, simulate
-from requorum.etcdfiles.wal import waldir
-from requorum.rehearsal import cluster
-from requorum.rehearsal.gateway import Gateway, b64
-from requorum.rehearsal.gateway import KeyValue as Stored
+from requorum.etcd import datadir
+from requorum.etcd.bolt import bbolt, tree
+from requorum.etcd.messages import Entry, KeyValue
+from requorum.etcd.mvcc import dbfile, records, verify
+from requorum.etcd.raft import identity, snapfile
+from requorum.etcd.replay import matching, simulate
+from requorum.etcd.wal import waldir
+from requorum.features.rehearsal import cluster
+from requorum.features.rehearsal.gateway import Gateway, b64
+from requorum.features.rehearsal.gateway import KeyValue as Stored
 from tests.contract.wal_rewrite import rewrite_wal
 
 MEMBERS = ("m1", "m2", "m3")

@@ -18,18 +18,18 @@ from typing import Any
 import pytest
 
 import requorum
-from requorum.errors import RequorumError
-from requorum.etcd import binaries
-from requorum.etcdfiles.bolt import bbolt
-from requorum.etcdfiles.faults import EtcdFileError
-from requorum.etcdfiles.mvcc import verify
-from requorum.evidence.model import DbEvidence
+from requorum.base.errors import RequorumError
+from requorum.etcd.bolt import bbolt
+from requorum.etcd.faults import EtcdFileError
+from requorum.etcd.mvcc import verify
 from requorum.hosts import timeouts
+from requorum.hosts.etcd_programs import binaries
 from requorum.hosts.rpc import bundle, codec, validation
 from requorum.hosts.rpc.client import Channel, ConnectionLost
 from requorum.hosts.ssh import client
 from requorum.hosts.system import commands, files, flock, net
 from requorum.hosts.timeouts import call_timeout
+from requorum.survey.evidence.model import DbEvidence
 from requorum.survey.readers import data_dir
 
 pytestmark = pytest.mark.timeout(300)
@@ -190,7 +190,7 @@ def test_bundle_provides_the_native_crc32c(tmp_path: Path, same_python: bool) ->
     program = (
         # The agent's bootstrap code supplies memfd_create to a Python that was built without it.
         "import ctypes, os; os.memfd_create = lambda name: ctypes.CDLL(None).memfd_create(name.encode(), 1); "
-        f"import sys; sys.path.insert(0, {str(zipped)!r}); from requorum.etcdfiles import checksum as c; "
+        f"import sys; sys.path.insert(0, {str(zipped)!r}); from requorum.etcd import checksum as c; "
         "data = bytes(range(256)) * 999; print(c.crc32c.__qualname__, c.crc32c(data, 7) == c.crc32c_python(data, 7))"
     )
     result = subprocess.run(
@@ -208,7 +208,7 @@ def test_bundled_code_scans_a_large_db_in_parallel(tmp_path: Path, crashed: Path
     zipped.write_bytes(bundle.archive_bytes())
     program = (
         f"import sys; sys.path.insert(0, {str(zipped)!r}); "
-        "from requorum.etcdfiles.bolt import bbolt; from requorum.etcdfiles.mvcc import verify; "
+        "from requorum.etcd.bolt import bbolt; from requorum.etcd.mvcc import verify; "
         f"walk = verify.Walk(bbolt.Bolt({str(db)!r}), verify.NO_KEYS, trailer=False, processes=3); "
         "found = walk.run(); print(found.hash, found.live_keys, found.digests.live[-1])"
     )

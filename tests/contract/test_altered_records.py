@@ -9,12 +9,12 @@ from random import Random
 
 import pytest
 
-from requorum.etcdfiles import messages
-from requorum.etcdfiles.bolt import bbolt
-from requorum.etcdfiles.mvcc import remnants, verify
-from requorum.etcdfiles.wal import chain, waldir
-from requorum.rehearsal import cluster, damage
-from requorum.rehearsal.gateway import Gateway, b64
+from requorum.etcd import messages
+from requorum.etcd.bolt import bbolt
+from requorum.etcd.mvcc import remnants, verify
+from requorum.etcd.wal import chain, waldir
+from requorum.features.rehearsal import cluster, damage
+from requorum.features.rehearsal.gateway import Gateway, b64
 from requorum.survey import gather
 from requorum.verdict import model
 from requorum.verdict.decide import decide

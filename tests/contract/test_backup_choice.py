@@ -4,9 +4,9 @@ from dataclasses import replace
 
 import pytest
 
-from requorum.evidence.model import Peer, SnapshotEvidence, TermRange, Unknown
 from requorum.hosts.location import Location
 from requorum.survey import gather
+from requorum.survey.evidence.model import Peer, SnapshotEvidence, TermRange, Unknown
 from requorum.survey.snapshots import shortlist
 from requorum.survey.snapshots.candidates import Candidate
 from requorum.survey.snapshots.disks import Disks

@@ -6,10 +6,10 @@ import shutil
 
 import pytest
 
-from requorum.datafiles.copies import Copies
-from requorum.datafiles.files import files_of
 from requorum.hosts.connection import Connections, LocalConnection
 from requorum.hosts.ssh.address import HERE
+from requorum.survey.datafiles.copies import Copies
+from requorum.survey.datafiles.files import files_of
 from requorum.survey.readers import backups
 from requorum.survey.snapshots import shell_listing, supplied
 from requorum.survey.snapshots.candidates import BackupReader

@@ -10,10 +10,10 @@ from pathlib import Path
 import pytest
 
 from lab.tools import etcds
+from requorum.base.errors import RequorumError
 from requorum.deployments import configfile, settings
 from requorum.deployments.systemd import unitsettings
 from requorum.deployments.systemd.values import SystemdDeployment
-from requorum.errors import RequorumError
 from requorum.hosts.connection import LocalConnection
 from tests.fixtures import hostfiles
 

@@ -2,10 +2,10 @@
 
 import pytest
 
-from requorum.datafiles.copies import Copies, Unreadable
-from requorum.etcdfiles.faults import EtcdFileError
-from requorum.etcdfiles.mvcc import dbfile
+from requorum.etcd.faults import EtcdFileError
+from requorum.etcd.mvcc import dbfile
 from requorum.hosts.shell.connection import Shell
+from requorum.survey.datafiles.copies import Copies, Unreadable
 from requorum.survey.readers import data_dir as reading
 from tests.contract.test_hosts import open_local_session
 

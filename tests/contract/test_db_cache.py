@@ -6,13 +6,13 @@ from pathlib import Path
 
 import pytest
 
-from requorum.etcdfiles.bolt.bbolt import Bolt
-from requorum.etcdfiles.messages import decode_key_value
-from requorum.etcdfiles.mvcc import dbfile
-from requorum.etcdfiles.mvcc.dbfile import fingerprint_of
-from requorum.etcdfiles.mvcc.records import KeyFilter
-from requorum.rehearsal import cluster, damage
-from requorum.rehearsal.gateway import Gateway, b64
+from requorum.etcd.bolt.bbolt import Bolt
+from requorum.etcd.messages import decode_key_value
+from requorum.etcd.mvcc import dbfile
+from requorum.etcd.mvcc.dbfile import fingerprint_of
+from requorum.etcd.mvcc.records import KeyFilter
+from requorum.features.rehearsal import cluster, damage
+from requorum.features.rehearsal.gateway import Gateway, b64
 from requorum.survey.readers import cache
 
 

@@ -5,13 +5,13 @@ from random import Random
 
 import pytest
 
-from requorum.etcdfiles.bolt import bbolt
-from requorum.etcdfiles.mvcc import dbfile, records
-from requorum.evidence.majority import find_outvoted
-from requorum.evidence.model import Comparison, DbEvidence, WalAlignment
-from requorum.rehearsal import cluster, damage, scenarios
-from requorum.rehearsal.gateway import Gateway, b64
+from requorum.etcd.bolt import bbolt
+from requorum.etcd.mvcc import dbfile, records
+from requorum.features.rehearsal import cluster, damage, scenarios
+from requorum.features.rehearsal.gateway import Gateway, b64
 from requorum.survey import gather
+from requorum.survey.evidence.majority import find_outvoted
+from requorum.survey.evidence.model import Comparison, DbEvidence, WalAlignment
 from requorum.verdict.decide import decide
 from tests.cli.process import wait_until
 from tests.damage import cases

@@ -6,10 +6,10 @@ from pathlib import Path
 
 import pytest
 
-from requorum.etcdfiles import datadir
-from requorum.evidence.model import DiskLayout
+from requorum.etcd import datadir
 from requorum.hosts.connection import Connection, LocalConnection
 from requorum.hosts.shell.connection import Shell
+from requorum.survey.evidence.model import DiskLayout
 from requorum.survey.member import shell_fallback
 from requorum.survey.readers import disk_layout
 from tests.contract.test_hosts import open_local_session

@@ -9,19 +9,19 @@ from pathlib import Path
 
 import pytest
 
-from requorum.etcd import binaries
-from requorum.etcdfiles.mvcc import dbfile
-from requorum.etcdfiles.replay import requests
-from requorum.etcdfiles.wal import waldir
-from requorum.evidence.model import DbEvidence, LogEvidence, MemberEvidence, ReplayResult, Survey
+from requorum.etcd.mvcc import dbfile
+from requorum.etcd.replay import requests
+from requorum.etcd.wal import waldir
+from requorum.features.rehearsal import cluster
+from requorum.features.rehearsal.gateway import Gateway, b64
 from requorum.hosts.connection import LocalConnection
-from requorum.rehearsal import cluster
-from requorum.rehearsal.gateway import Gateway, b64
+from requorum.hosts.etcd_programs import binaries
+from requorum.runs.workbench import build
 from requorum.survey import gather
+from requorum.survey.evidence.model import DbEvidence, LogEvidence, MemberEvidence, ReplayResult, Survey
 from requorum.survey.readers import data_dir as reading
 from requorum.verdict.decide import decide
 from requorum.verdict.recovery.start_as_is import disk_start_blocker_text
-from requorum.workbench import build
 
 
 def raise_index(data_dir: Path, by: int) -> None:

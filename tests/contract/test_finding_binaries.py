@@ -2,9 +2,9 @@
 
 import pytest
 
-from requorum.errors import RequorumError
-from requorum.etcd import binaries
+from requorum.base.errors import RequorumError
 from requorum.hosts.connection import LocalConnection
+from requorum.hosts.etcd_programs import binaries
 from requorum.hosts.shell.connection import Shell
 from tests.contract.test_hosts import open_local_session
 from tests.unit.test_local_etcd import install

@@ -11,9 +11,9 @@ from pathlib import Path
 
 import pytest
 
-from requorum.etcd import binaries
 from requorum.hosts import transfer
 from requorum.hosts.connection import Connection, LocalConnection
+from requorum.hosts.etcd_programs import binaries
 from requorum.hosts.shell.connection import Shell
 from requorum.hosts.shell.root_shells import RootShells
 from requorum.hosts.ssh import client

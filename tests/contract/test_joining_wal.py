@@ -5,11 +5,11 @@ import subprocess
 
 import pytest
 
+from requorum.base.runtime.polling import wait_until
 from requorum.deployments import settings
+from requorum.features.rehearsal import cluster
 from requorum.hosts.connection import LocalConnection
-from requorum.rehearsal import cluster
-from requorum.run.support import joining_etcd, joining_wal
-from requorum.runtime.polling import wait_until
+from requorum.runs.support import joining_etcd, joining_wal
 from tests.limits import scaled_timeout
 
 pytestmark = pytest.mark.etcd

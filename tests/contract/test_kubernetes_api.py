@@ -9,11 +9,11 @@ import pytest
 from lab.datasets import nodeobjects
 from lab.servers import apiserver
 from lab.servers.apiserver import NODES
-from requorum.errors import RequorumError
+from requorum.base.errors import RequorumError
+from requorum.features.power import nodes
+from requorum.features.rehearsal.cluster import free_ports
 from requorum.hosts.connection import LocalConnection
-from requorum.kubernetes import nodes
-from requorum.kubernetes.kubectl import Kubectl
-from requorum.rehearsal.cluster import free_ports
+from requorum.runs.kubernetes.kubectl import Kubectl
 
 pytestmark = pytest.mark.slow
 NAMES = [nodeobjects.node_name(number) for number in range(45)]

@@ -7,7 +7,7 @@ from pathlib import Path
 import pytest
 
 from lab.datasets import largedb
-from requorum.etcdfiles.mvcc import verify
+from requorum.etcd.mvcc import verify
 
 
 @pytest.mark.parametrize("keys", [1, 2, 501])

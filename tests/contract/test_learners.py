@@ -7,10 +7,10 @@ from typing import Any
 import pytest
 
 from lab.tools import etcds
-from requorum.etcdfiles.mvcc import dbfile
-from requorum.etcdfiles.wal import waldir
-from requorum.rehearsal import cluster
-from requorum.rehearsal.gateway import Gateway, RequestFailed
+from requorum.etcd.mvcc import dbfile
+from requorum.etcd.wal import waldir
+from requorum.features.rehearsal import cluster
+from requorum.features.rehearsal.gateway import Gateway, RequestFailed
 from requorum.survey.readers.conf_changes import voter_sets
 
 pytestmark = [pytest.mark.versions, pytest.mark.etcd]

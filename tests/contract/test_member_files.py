@@ -8,11 +8,11 @@ from pathlib import Path
 
 import pytest
 
+from requorum.features.rehearsal import wreck
 from requorum.hosts.connection import Connection, LocalConnection
 from requorum.hosts.shell.connection import Shell
 from requorum.hosts.ssh import client
 from requorum.hosts.system import member_files
-from requorum.rehearsal import wreck
 
 pytestmark = pytest.mark.timeout(180)
 OWNER = (12, 34) if os.geteuid() == 0 else (os.geteuid(), os.getegid())

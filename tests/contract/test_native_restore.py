@@ -9,13 +9,13 @@ from pathlib import Path
 import pytest
 
 from lab.tools import etcds
-from requorum.etcdfiles import messages, new_cluster, protowire
-from requorum.etcdfiles.mvcc import dbfile
-from requorum.etcdfiles.raft import snapfile
-from requorum.etcdfiles.wal import waldir
+from requorum.etcd import messages, new_cluster, protowire
+from requorum.etcd.mvcc import dbfile
+from requorum.etcd.raft import snapfile
+from requorum.etcd.wal import waldir
+from requorum.features.rehearsal import cluster
+from requorum.features.rehearsal.gateway import b64
 from requorum.hosts.connection import LocalConnection
-from requorum.rehearsal import cluster
-from requorum.rehearsal.gateway import b64
 from tests.backup import single_etcd
 from tests.fixtures.restoring import contents, restore_member
 

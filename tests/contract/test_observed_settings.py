@@ -7,12 +7,12 @@ import subprocess
 import pytest
 
 from lab.tools import etcds
+from requorum.base.runtime.polling import wait_until
+from requorum.base.shell.expansion import UNKNOWN
 from requorum.deployments.systemd import observation
-from requorum.etcd import binaries
+from requorum.features.rehearsal.cluster import free_ports
 from requorum.hosts.connection import LocalConnection
-from requorum.rehearsal.cluster import free_ports
-from requorum.runtime.polling import wait_until
-from requorum.shell.expansion import UNKNOWN
+from requorum.hosts.etcd_programs import binaries
 
 HOST = LocalConnection()
 OTHERS = [("3.4.23", "capnslog"), ("3.4.23", "zap"), ("3.6.16", "zap"), ("3.7.3", "zap")]

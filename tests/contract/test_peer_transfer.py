@@ -8,7 +8,7 @@ from pathlib import Path
 
 import pytest
 
-from requorum.errors import RequorumError
+from requorum.base.errors import RequorumError
 from requorum.hosts import transfer
 from requorum.hosts.connection import LocalConnection
 from requorum.hosts.system import files, peer_transfer

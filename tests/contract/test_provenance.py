@@ -9,14 +9,14 @@ from random import Random
 
 import pytest
 
-from requorum.etcdfiles import messages
-from requorum.etcdfiles.bolt import bbolt
-from requorum.etcdfiles.mvcc import dbfile, verify
-from requorum.etcdfiles.replay import provenance
-from requorum.etcdfiles.wal import chain, waldir
-from requorum.etcdfiles.wal.waldir import Log
-from requorum.rehearsal import cluster, damage
-from requorum.rehearsal.gateway import Gateway, b64
+from requorum.etcd import messages
+from requorum.etcd.bolt import bbolt
+from requorum.etcd.mvcc import dbfile, verify
+from requorum.etcd.replay import provenance
+from requorum.etcd.wal import chain, waldir
+from requorum.etcd.wal.waldir import Log
+from requorum.features.rehearsal import cluster, damage
+from requorum.features.rehearsal.gateway import Gateway, b64
 from requorum.survey.readers import data_dir as reading
 from tests.cli.process import wait_until
 

@@ -5,10 +5,10 @@ import json
 import pytest
 
 from lab.servers import apiserver
+from requorum.base.runtime.polling import wait_until
 from requorum.deployments.controlplane import readiness
 from requorum.deployments.staticpod.values import ControlPod
 from requorum.hosts.system import processes
-from requorum.runtime.polling import wait_until
 from tests.contract.test_hosts import host as host
 
 pytestmark = pytest.mark.slow

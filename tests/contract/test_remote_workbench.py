@@ -5,13 +5,13 @@ import dataclasses
 
 import pytest
 
-from requorum.datafiles.copies import Copies
-from requorum.errors import RequorumError
-from requorum.etcd import binaries
+from requorum.base.errors import RequorumError
+from requorum.hosts.etcd_programs import binaries
 from requorum.hosts.shell.connection import Shell
+from requorum.runs.workbench import build as workbench_build
+from requorum.runs.workbench import remote
+from requorum.survey.datafiles.copies import Copies
 from requorum.survey.readers import wal
-from requorum.workbench import build as workbench_build
-from requorum.workbench import remote
 from tests.contract.test_drift import most_lagging_member, read_crashed_member
 from tests.contract.test_hosts import open_local_session
 

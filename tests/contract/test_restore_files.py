@@ -4,18 +4,18 @@ import hashlib
 
 import pytest
 
-from requorum.errors import RequorumError
-from requorum.etcdfiles import new_cluster
-from requorum.etcdfiles.bolt.bbolt import Bolt
-from requorum.etcdfiles.bolt.editing import Edit
-from requorum.etcdfiles.faults import EtcdFileError
-from requorum.etcdfiles.mvcc import restored
+from requorum.base.errors import RequorumError
+from requorum.etcd import new_cluster
+from requorum.etcd.bolt.bbolt import Bolt
+from requorum.etcd.bolt.editing import Edit
+from requorum.etcd.faults import EtcdFileError
+from requorum.etcd.mvcc import restored
 from requorum.hosts.connection import LocalConnection
 from requorum.hosts.shell.connection import Shell
 from requorum.hosts.system import files
+from requorum.runs.workbench import restore
 from requorum.survey.member import shell_fallback
 from requorum.survey.readers import data_dir
-from requorum.workbench import restore
 from tests.contract.test_hosts import open_local_session
 from tests.fixtures.restoring import restore_member
 

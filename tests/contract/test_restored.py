@@ -9,15 +9,15 @@ import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
-from requorum.etcdfiles.bolt import bbolt
-from requorum.etcdfiles.bolt.bbolt import BadPage, Bolt
-from requorum.etcdfiles.bolt.editing import Edit
-from requorum.etcdfiles.faults import EtcdFileError
-from requorum.etcdfiles.mvcc import dbfile, emptydb, restored, verify
-from requorum.etcdfiles.raft import snapfile
+from requorum.etcd.bolt import bbolt
+from requorum.etcd.bolt.bbolt import BadPage, Bolt
+from requorum.etcd.bolt.editing import Edit
+from requorum.etcd.faults import EtcdFileError
+from requorum.etcd.mvcc import dbfile, emptydb, restored, verify
+from requorum.etcd.raft import snapfile
+from requorum.features.rehearsal import cluster
+from requorum.features.rehearsal.gateway import Gateway, b64
 from requorum.hosts.system import files
-from requorum.rehearsal import cluster
-from requorum.rehearsal.gateway import Gateway, b64
 from tests.contract.test_unusual_histories import run_workload
 
 MEMBERS = [f"m{n}=https://10.0.0.{n}:2380" for n in (1, 2, 3)]

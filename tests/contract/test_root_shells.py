@@ -7,7 +7,7 @@ from concurrent.futures import ThreadPoolExecutor
 
 import pytest
 
-from requorum.errors import RequorumError
+from requorum.base.errors import RequorumError
 from requorum.hosts.connection import Connections
 from requorum.hosts.rpc import validation
 from requorum.hosts.rpc.client import ConnectionLost

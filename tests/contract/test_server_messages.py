@@ -16,9 +16,9 @@ from cryptography.hazmat.primitives import hashes, serialization
 from cryptography.hazmat.primitives.asymmetric import ec
 
 from lab.tools import bbolt, etcds
-from requorum.etcdfiles import server_messages
-from requorum.rehearsal import cluster, damage, wreck
-from requorum.rehearsal.gateway import Gateway, RequestFailed, b64
+from requorum.etcd import server_messages
+from requorum.features.rehearsal import cluster, damage, wreck
+from requorum.features.rehearsal.gateway import Gateway, RequestFailed, b64
 from tests.cli.process import wait_until
 from tests.limits import scaled_timeout
 

@@ -8,10 +8,10 @@ from pathlib import Path
 
 import pytest
 
+from requorum.base.shell import shell_scripts
 from requorum.hosts.rpc import bundle
 from requorum.hosts.shell.connection import SHELL_FALLBACKS
 from requorum.hosts.system import processes
-from requorum.shell import shell_scripts
 from tests.unit.stand_in_host import StandInHost
 
 ROOT = Path(shell_scripts.__file__).parents[1]
@@ -40,7 +40,8 @@ def test_a_missing_script_does_not_look_like_a_missing_host_file():
 def test_a_host_loads_scripts_from_the_bundle(tmp_path):
     archive, path = tmp_path / "bundle.zip", "hosts/scripts/run_hook.sh"
     archive.write_bytes(bundle.archive_bytes())
-    code = "import sys; sys.path.insert(0, sys.argv[1]); from requorum.shell.shell_scripts import load; print(load(sys.argv[2]))"
+    code = "import sys; sys.path.insert(0, sys.argv[1]); from requorum.base.shell.shell_scripts import load; "
+    code += "print(load(sys.argv[2]))"
     output = subprocess.check_output([sys.executable, "-I", "-S", "-c", code, archive, path], text=True)
     assert output == shell_scripts.load(path) + "\n"
 

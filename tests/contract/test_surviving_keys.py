@@ -7,10 +7,10 @@ from random import Random
 
 import pytest
 
-from requorum.etcd import binaries, client
-from requorum.etcdfiles.mvcc import dbfile, surviving_keys
-from requorum.rehearsal import cluster
-from requorum.rehearsal.gateway import Gateway, b64
+from requorum.etcd.mvcc import dbfile, surviving_keys
+from requorum.features.rehearsal import cluster
+from requorum.features.rehearsal.gateway import Gateway, b64
+from requorum.hosts.etcd_programs import binaries, client
 from requorum.survey import gather
 from requorum.survey.readers import live_keys
 from requorum.verdict import model

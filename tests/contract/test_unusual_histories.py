@@ -9,18 +9,18 @@ from random import Random
 
 import pytest
 
-from requorum.etcdfiles import messages, protowire
-from requorum.etcdfiles.mvcc import dbfile
-from requorum.etcdfiles.replay import v2keys
-from requorum.etcdfiles.wal import waldir, writing
-from requorum.evidence.model import DbEvidence, LogEvidence, MemberEvidence, Survey, WalAlignment
+from requorum.etcd import messages, protowire
+from requorum.etcd.mvcc import dbfile
+from requorum.etcd.replay import v2keys
+from requorum.etcd.wal import waldir, writing
+from requorum.features.rehearsal import cluster, damage
+from requorum.features.rehearsal.cluster import Member
+from requorum.features.rehearsal.gateway import Gateway, RequestFailed, b64
 from requorum.hosts.connection import LocalConnection
-from requorum.rehearsal import cluster, damage
-from requorum.rehearsal.cluster import Member
-from requorum.rehearsal.gateway import Gateway, RequestFailed, b64
 from requorum.survey import gather
 from requorum.survey.compare import dbs
 from requorum.survey.compare.combine import combine
+from requorum.survey.evidence.model import DbEvidence, LogEvidence, MemberEvidence, Survey, WalAlignment
 from requorum.survey.readers import leftovers
 from requorum.verdict.decide import decide
 from requorum.verdict.model import Verdict

@@ -6,18 +6,18 @@ from pathlib import Path
 
 import pytest
 
-from requorum.etcd import binaries
-from requorum.etcdfiles import messages
-from requorum.etcdfiles.bolt import bbolt
-from requorum.etcdfiles.mvcc import dbfile
-from requorum.etcdfiles.replay import alignment, matching
-from requorum.etcdfiles.wal import chain, waldir
-from requorum.evidence.model import DbEvidence, MemberEvidence, ReplayResult, Survey, WalAlignment
+from requorum.etcd import messages
+from requorum.etcd.bolt import bbolt
+from requorum.etcd.mvcc import dbfile
+from requorum.etcd.replay import alignment, matching
+from requorum.etcd.wal import chain, waldir
+from requorum.features.rehearsal import cluster
+from requorum.features.rehearsal.gateway import Gateway, b64
 from requorum.hosts.connection import LocalConnection
+from requorum.hosts.etcd_programs import binaries
 from requorum.hosts.system import commands
-from requorum.rehearsal import cluster
-from requorum.rehearsal.gateway import Gateway, b64
 from requorum.survey import gather
+from requorum.survey.evidence.model import DbEvidence, MemberEvidence, ReplayResult, Survey, WalAlignment
 from requorum.verdict import model
 from requorum.verdict.decide import decide
 

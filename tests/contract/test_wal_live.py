@@ -5,9 +5,9 @@ from pathlib import Path
 
 import pytest
 
-from requorum.etcdfiles.wal import scan, waldir
-from requorum.rehearsal import cluster
-from requorum.rehearsal.load import Load
+from requorum.etcd.wal import scan, waldir
+from requorum.features.rehearsal import cluster
+from requorum.features.rehearsal.load import Load
 
 MAX_READS, MIN_READS = 50, 8
 SECONDS = 20.0

@@ -17,9 +17,9 @@ from pathlib import Path
 import pytest
 
 from lab.tools import walreaders
-from requorum.etcdfiles import checksum, messages, protowire
-from requorum.etcdfiles.messages import ConfState, Entry, HardState, SnapshotRecord
-from requorum.etcdfiles.wal import scan, waldir
+from requorum.etcd import checksum, messages, protowire
+from requorum.etcd.messages import ConfState, Entry, HardState, SnapshotRecord
+from requorum.etcd.wal import scan, waldir
 from tests.fixtures import store
 
 SEEDS = random.Random(store.SEED or 0)

@@ -9,13 +9,13 @@ from pathlib import Path
 import pytest
 
 from requorum.deployments import hostfile
-from requorum.etcdfiles.wal import waldir
-from requorum.evidence.model import LogEvidence, MemberEvidence, WalSlice
+from requorum.etcd.wal import waldir
 from requorum.hosts.connection import Connection, LocalConnection
 from requorum.hosts.shell.connection import Shell
 from requorum.hosts.system import files
 from requorum.survey import gather
 from requorum.survey.compare import merge, wals
+from requorum.survey.evidence.model import LogEvidence, MemberEvidence, WalSlice
 from tests.contract.test_hosts import open_local_session
 from tests.contract.wal_rewrite import rewrite_wal
 

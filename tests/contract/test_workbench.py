@@ -5,11 +5,11 @@ from pathlib import Path
 
 import pytest
 
-from requorum.errors import RequorumError
-from requorum.etcd import binaries
-from requorum.etcdfiles import messages
-from requorum.etcdfiles.wal import writing
-from requorum.workbench import build
+from requorum.base.errors import RequorumError
+from requorum.etcd import messages
+from requorum.etcd.wal import writing
+from requorum.hosts.etcd_programs import binaries
+from requorum.runs.workbench import build
 from tests.unit.test_simulate import PUT, log, put
 
 ENTRIES = 40

@@ -4,9 +4,9 @@ import shutil
 from collections.abc import Iterable
 from pathlib import Path
 
-from requorum.etcdfiles.messages import Entry, HardState
-from requorum.etcdfiles.wal import writing
-from requorum.etcdfiles.wal.waldir import Log
+from requorum.etcd.messages import Entry, HardState
+from requorum.etcd.wal import writing
+from requorum.etcd.wal.waldir import Log
 
 
 def rewrite_wal(wal_dir: Path, log: Log, entries: Iterable[Entry], commit: int) -> None:

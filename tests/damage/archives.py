@@ -20,11 +20,11 @@ from pathlib import Path
 from random import Random
 
 from lab.tools import etcds
-from requorum.backups.archive import layout, upkeep
-from requorum.backups.stores.directory import DirectoryStore
+from requorum.features.backups.archive import layout, upkeep
+from requorum.features.backups.stores.directory import DirectoryStore
+from requorum.features.rehearsal import cluster, scenarios
 from requorum.operations import hosts
 from requorum.operations.survey import survey_hosts
-from requorum.rehearsal import cluster, scenarios
 from requorum.verdict.decide import decide
 from tests.backup import archiving
 from tests.backup.archiving import Archived

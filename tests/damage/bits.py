@@ -4,7 +4,7 @@ from collections.abc import Callable
 from pathlib import Path
 from random import Random
 
-from requorum.rehearsal.damage import NotApplicable, flip_bit
+from requorum.features.rehearsal.damage import NotApplicable, flip_bit
 from tests.damage import rawdisk
 
 

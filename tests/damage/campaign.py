@@ -39,7 +39,7 @@ from lab.field.installers import LAYOUTS
 from lab.lab import Lab
 from lab.programs import LabError
 from lab.tools import etcds
-from requorum.rehearsal import damage
+from requorum.features.rehearsal import damage
 from tests import forked
 from tests.damage import archives, cases, draw, faults, outages, trial
 from tests.damage.faults import Faults

@@ -19,21 +19,21 @@ from dataclasses import dataclass
 from pathlib import Path
 from random import Random
 
-from requorum.etcd import binaries
-from requorum.etcd.binaries import Binaries
-from requorum.etcdfiles import datadir
-from requorum.etcdfiles.wal import waldir
-from requorum.evidence.model import Survey
-from requorum.rehearsal import audit, cluster, damage, scenarios, wreck
-from requorum.rehearsal.cluster import Member
-from requorum.rehearsal.gateway import Gateway, RequestFailed
-from requorum.rehearsal.load import Load, Operation
+from requorum.etcd import datadir
+from requorum.etcd.wal import waldir
+from requorum.features.rehearsal import audit, cluster, damage, scenarios, wreck
+from requorum.features.rehearsal.cluster import Member
+from requorum.features.rehearsal.gateway import Gateway, RequestFailed
+from requorum.features.rehearsal.load import Load, Operation
+from requorum.hosts.etcd_programs import binaries
+from requorum.hosts.etcd_programs.binaries import Binaries
+from requorum.runs.workbench import build
+from requorum.runs.workbench.build import Recipe, WalPart
+from requorum.runs.workbench.recipes import recipe_of
 from requorum.survey import gather
+from requorum.survey.evidence.model import Survey
 from requorum.verdict.decide import decide
 from requorum.verdict.model import Source, Verdict
-from requorum.workbench import build
-from requorum.workbench.build import Recipe, WalPart
-from requorum.workbench.recipes import recipe_of
 from tests.cli.process import wait_until
 from tests.damage import restores
 from tests.damage.restores import LOAD_SECONDS, Restore, save_snapshot

@@ -5,7 +5,7 @@ from pathlib import Path
 from random import Random
 
 from lab.tools import etcds
-from requorum.rehearsal import damage
+from requorum.features.rehearsal import damage
 from tests.damage import backups, bits, cases, pasts, restores, scattering
 from tests.damage.trial import CaseSpec, Mode
 

@@ -15,7 +15,7 @@ from pathlib import Path
 from random import Random
 
 from lab.tools import etcds
-from requorum.rehearsal import audit
+from requorum.features.rehearsal import audit
 from tests.cli import originals
 from tests.cli.process import CommandResult, wait_until
 from tests.cli.typist import Typist, shell_commands

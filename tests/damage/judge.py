@@ -15,8 +15,8 @@ from collections.abc import Iterable, Mapping, Sequence
 from dataclasses import dataclass
 from pathlib import Path
 
-from requorum.rehearsal.gateway import Gateway, KeyValue, RequestFailed
-from requorum.rehearsal.load import DELETE, KEY_PREFIX, PUT, Operation
+from requorum.features.rehearsal.gateway import Gateway, KeyValue, RequestFailed
+from requorum.features.rehearsal.load import DELETE, KEY_PREFIX, PUT, Operation
 from tests.damage import rawdisk
 from tests.damage.cli_claims import Claim
 

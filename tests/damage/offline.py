@@ -8,9 +8,9 @@ from collections.abc import Mapping, Sequence
 from pathlib import Path
 from random import Random
 
-from requorum.rehearsal import wreck
-from requorum.rehearsal.cluster import Member
-from requorum.rehearsal.load import PUT
+from requorum.features.rehearsal import wreck
+from requorum.features.rehearsal.cluster import Member
+from requorum.features.rehearsal.load import PUT
 from tests.damage import cases
 from tests.damage.cases import CaseResult, Killed
 

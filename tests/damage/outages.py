@@ -22,10 +22,10 @@ from random import Random
 
 from lab.servers import minio
 from lab.tools import etcds
-from requorum import errors
-from requorum.rehearsal import cluster as members
-from requorum.rehearsal import damage
-from requorum.rehearsal.gateway import Gateway
+from requorum.base import errors
+from requorum.features.rehearsal import cluster as members
+from requorum.features.rehearsal import damage
+from requorum.features.rehearsal.gateway import Gateway
 from tests.backup.recovery_site import Site, new_key
 from tests.cli import clusters
 from tests.cli.process import Requorum, wait_until

@@ -3,7 +3,7 @@
 import re
 from dataclasses import dataclass, field
 
-from requorum.rehearsal.load import Operation
+from requorum.features.rehearsal.load import Operation
 from tests.damage import recoverable
 from tests.damage.judge import FalseClaim, GroundTruth
 from tests.damage.recoverable import Recoverable

@@ -11,9 +11,9 @@ import subprocess
 from collections.abc import Callable
 from pathlib import Path
 
-from requorum.rehearsal import damage
-from requorum.rehearsal.cluster import Member, free_ports
-from requorum.rehearsal.damage import NotApplicable
+from requorum.features.rehearsal import damage
+from requorum.features.rehearsal.cluster import Member, free_ports
+from requorum.features.rehearsal.damage import NotApplicable
 from tests.damage import cases, scattering
 from tests.damage.stage import Stage, is_serving
 

@@ -19,7 +19,7 @@ from collections.abc import Iterable, Mapping, Sequence
 from dataclasses import dataclass
 from pathlib import Path
 
-from requorum.rehearsal.load import PUT, Operation
+from requorum.features.rehearsal.load import PUT, Operation
 from tests.damage import judge, rawdisk
 from tests.damage.rawdisk import Entry
 

@@ -7,10 +7,10 @@ from collections.abc import Sequence
 from dataclasses import dataclass, replace
 from pathlib import Path
 
-from requorum.rehearsal import cluster
-from requorum.rehearsal.cluster import Member
-from requorum.rehearsal.gateway import Gateway, b64
-from requorum.rehearsal.load import PUT, Load, Operation
+from requorum.features.rehearsal import cluster
+from requorum.features.rehearsal.cluster import Member
+from requorum.features.rehearsal.gateway import Gateway, b64
+from requorum.features.rehearsal.load import PUT, Load, Operation
 
 DAY_SECONDS = 86400
 LOAD_SECONDS = 120.0

@@ -3,9 +3,9 @@
 import shutil
 from pathlib import Path
 
-from requorum.rehearsal import damage
-from requorum.rehearsal.cluster import Member
-from requorum.rehearsal.damage import NotApplicable, flip_bit
+from requorum.features.rehearsal import damage
+from requorum.features.rehearsal.cluster import Member
+from requorum.features.rehearsal.damage import NotApplicable, flip_bit
 from tests.damage import cases, rawdisk, restores
 from tests.damage.stage import Stage
 

@@ -10,7 +10,7 @@ from dataclasses import dataclass
 from pathlib import Path
 from random import Random
 
-from requorum.rehearsal.cluster import Member
+from requorum.features.rehearsal.cluster import Member
 from tests.cli import clusters, originals
 from tests.cli.clusters import Cluster
 from tests.cli.originals import Originals

@@ -10,11 +10,11 @@ from pathlib import Path
 from random import Random
 from subprocess import Popen
 
-from requorum.rehearsal import cluster
-from requorum.rehearsal.cluster import Member
-from requorum.rehearsal.damage import NotApplicable
-from requorum.rehearsal.gateway import Gateway, RequestFailed
-from requorum.rehearsal.load import PUT, Operation
+from requorum.features.rehearsal import cluster
+from requorum.features.rehearsal.cluster import Member
+from requorum.features.rehearsal.damage import NotApplicable
+from requorum.features.rehearsal.gateway import Gateway, RequestFailed
+from requorum.features.rehearsal.load import PUT, Operation
 from tests.damage import rawdisk, recoverable
 from tests.damage.cases import Killed
 from tests.damage.judge import FORK_KEYS

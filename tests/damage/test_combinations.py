@@ -10,7 +10,7 @@ from hypothesis import HealthCheck, assume, given, settings
 from hypothesis import strategies as st
 
 from lab.tools import etcds
-from requorum.rehearsal import damage
+from requorum.features.rehearsal import damage
 from tests.damage import cases
 
 pytestmark = pytest.mark.etcd

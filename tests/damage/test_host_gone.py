@@ -11,7 +11,7 @@ from random import Random
 import pytest
 
 from lab.tools import etcds
-from requorum.rehearsal import audit
+from requorum.features.rehearsal import audit
 from tests.cli import originals
 from tests.cli.process import wait_until
 from tests.cli.typist import Typist, commands, shell_commands

@@ -6,7 +6,7 @@ from random import Random
 
 import pytest
 
-from requorum.rehearsal.gateway import Gateway, b64
+from requorum.features.rehearsal.gateway import Gateway, b64
 from tests.cli import history
 from tests.cli.process import warning_codes
 from tests.cli.typist import commands

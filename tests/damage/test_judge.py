@@ -8,7 +8,7 @@ from typing import Any
 import pytest
 from crc32c import crc32c
 
-from requorum.rehearsal.load import DELETE, PUT, Operation
+from requorum.features.rehearsal.load import DELETE, PUT, Operation
 from tests import forked
 from tests.damage import bits, campaign, cli_claims, draw, judge, pasts, rawdisk
 from tests.damage.cli_claims import Claim, CommandResult

@@ -7,11 +7,11 @@ from random import Random
 import pytest
 
 from lab.tools import etcds
-from requorum.etcdfiles.mvcc import dbfile
-from requorum.etcdfiles.raft import snapfile
-from requorum.etcdfiles.wal import waldir
-from requorum.evidence.model import DbEvidence
-from requorum.rehearsal import damage
+from requorum.etcd.mvcc import dbfile
+from requorum.etcd.raft import snapfile
+from requorum.etcd.wal import waldir
+from requorum.features.rehearsal import damage
+from requorum.survey.evidence.model import DbEvidence
 from tests.damage import cases, offline
 from tests.fixtures import store
 

@@ -12,7 +12,7 @@ from random import Random
 
 import pytest
 
-from requorum.rehearsal import damage
+from requorum.features.rehearsal import damage
 from tests.cli.process import Requorum
 from tests.damage import backups, campaign, cases, draw, judge, rawdisk, recoverable, trial, truth
 from tests.damage.backups import Backup, BackupSet

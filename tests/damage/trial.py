@@ -18,10 +18,10 @@ from pathlib import Path
 from random import Random
 from typing import Any, Literal
 
-from requorum.rehearsal import cluster, damage, wreck
-from requorum.rehearsal.cluster import Member
-from requorum.rehearsal.damage import NotApplicable
-from requorum.rehearsal.gateway import RequestFailed
+from requorum.features.rehearsal import cluster, damage, wreck
+from requorum.features.rehearsal.cluster import Member
+from requorum.features.rehearsal.damage import NotApplicable
+from requorum.features.rehearsal.gateway import RequestFailed
 from tests.damage import backups, bits, cases, cli_claims, judge, pasts, rawdisk
 from tests.damage.backups import BackupSet
 from tests.damage.cases import Killed
@@ -67,7 +67,7 @@ def apply_damage(stage: Stage, wanted: Mapping[str, Sequence[str]]) -> None:
             except (NotApplicable, OSError, ValueError, IndexError, AssertionError) as err:
                 raise NotApplicable(f"{name}: {err}") from err
             except Exception as err:  # earlier damage may have made the file unparsable
-                if type(err).__module__.startswith("requorum.etcdfiles"):
+                if type(err).__module__.startswith("requorum.etcd"):
                     raise NotApplicable(f"{name}: {err}") from err
                 raise
             for other in stage.members:

@@ -8,11 +8,11 @@ from functools import cache
 from pathlib import Path
 from typing import Any
 
-from requorum.etcdfiles.mvcc import dbfile
-from requorum.rehearsal import cluster
-from requorum.rehearsal.cluster import Member
-from requorum.rehearsal.gateway import Gateway, RequestFailed
-from requorum.rehearsal.load import Operation
+from requorum.etcd.mvcc import dbfile
+from requorum.features.rehearsal import cluster
+from requorum.features.rehearsal.cluster import Member
+from requorum.features.rehearsal.gateway import Gateway, RequestFailed
+from requorum.features.rehearsal.load import Operation
 from tests.damage import cases, judge, rawdisk, recoverable
 from tests.damage.cases import Killed
 from tests.damage.judge import GroundTruth, StoreContents

@@ -15,8 +15,8 @@ from lab.field.layout import Layout
 from lab.field.member import QUOTA, Member
 from lab.field.site import Site
 from lab.programs import run
-from requorum.rehearsal.load import Operation
-from requorum.runtime.polling import attempts
+from requorum.base.runtime.polling import attempts
+from requorum.features.rehearsal.load import Operation
 from tests.lab.disk_damage import Disk, wipe
 
 Places = Mapping[str, Sequence[tuple[int, ...]]]

@@ -12,9 +12,9 @@ from lab.field.member import Member
 from lab.field.project import Project, ProjectLayout
 from lab.field.site import Site
 from lab.field.statefulset import ChartLayout, StatefulSet
-from requorum.rehearsal.damage import flip_bit, write_at
-from requorum.rehearsal.load import Operation
-from requorum.runtime.polling import attempts
+from requorum.base.runtime.polling import attempts
+from requorum.features.rehearsal.damage import flip_bit, write_at
+from requorum.features.rehearsal.load import Operation
 from tests.lab.disk_damage import Disk, wipe
 
 from .events import Event, disk_of

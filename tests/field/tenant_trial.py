@@ -11,7 +11,7 @@ from lab.field.project import Project
 from lab.field.statefulset import StatefulSet
 from lab.lab import Lab
 from lab.programs import LabError
-from requorum.errors import UsageError
+from requorum.base.errors import UsageError
 
 from . import causes, outage, platforms
 from .cases import TenantCase

@@ -16,8 +16,8 @@ from lab.field.member import QUOTA, Member
 from lab.field.site import Site
 from lab.lab import Lab
 from lab.programs import LabError
-from requorum.errors import Unreachable
-from requorum.rehearsal.load import Operation
+from requorum.base.errors import Unreachable
+from requorum.features.rehearsal.load import Operation
 
 from . import causes, outage
 from .cases import Case

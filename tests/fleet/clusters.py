@@ -4,9 +4,9 @@ import contextlib
 from dataclasses import dataclass
 from pathlib import Path
 
-from requorum.rehearsal import cluster as processes
-from requorum.rehearsal.load import Load
-from requorum.serialization import yaml_writer
+from requorum.base.serialization import yaml_writer
+from requorum.features.rehearsal import cluster as processes
+from requorum.features.rehearsal.load import Load
 from tests.cli.clusters import Cluster, db_revision, finalize
 from tests.cli.process import wait_until
 

@@ -3,11 +3,11 @@
 import os
 from dataclasses import replace
 
-from requorum.fleet.engine import Task
-from requorum.fleet.jobs import pod_setup, portable, protocol
-from requorum.fleet.model import Cluster, Fleet, JobSettings
+from requorum.base.serialization import yaml_writer
+from requorum.features.fleet.engine import Task
+from requorum.features.fleet.jobs import pod_setup, portable, protocol
+from requorum.features.fleet.model import Cluster, Fleet, JobSettings
 from requorum.inventory.inventory import SCHEMA
-from requorum.serialization import yaml_writer
 
 SSH = {"ssh-privatekey": "-----BEGIN PRIVATE KEY-----", "known_hosts": "# none"}
 STORES = {"stores": ["vault:/backups"]}

@@ -9,15 +9,15 @@ from pathlib import Path
 
 import pytest
 
-from requorum.fleet import plans
-from requorum.fleet.definition import fleet_file
-from requorum.fleet.engine import Progress, Scope, Task
-from requorum.fleet.local.engine import LocalEngine
-from requorum.fleet.tasks.perform import perform
-from requorum.fleet.workflows import approve, batches, recover
+from requorum.features.fleet import plans
+from requorum.features.fleet.definition import fleet_file
+from requorum.features.fleet.engine import Progress, Scope, Task
+from requorum.features.fleet.local.engine import LocalEngine
+from requorum.features.fleet.tasks.perform import perform
+from requorum.features.fleet.workflows import approve, batches, recover
+from requorum.features.rehearsal.audit import audit
 from requorum.operations.hosts import HostSelection
 from requorum.operations.operator import Operator
-from requorum.rehearsal.audit import audit
 from tests.limits import scaled_timeout
 
 YES = Operator(yes=True, confirm="test")

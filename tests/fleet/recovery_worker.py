@@ -10,13 +10,13 @@ from pathlib import Path
 
 import msgspec
 
-from requorum.fleet import results
-from requorum.fleet.definition import fleet_file
-from requorum.fleet.engine import Task
-from requorum.fleet.local.records import DirectoryRecords, claim
-from requorum.fleet.tasks.perform import perform
+from requorum.features.fleet import results
+from requorum.features.fleet.definition import fleet_file
+from requorum.features.fleet.engine import Task
+from requorum.features.fleet.local.records import DirectoryRecords, claim
+from requorum.features.fleet.reports import Approval
+from requorum.features.fleet.tasks.perform import perform
 from requorum.operations.hosts import HostSelection
-from requorum.reports.fleet import Approval
 from tests.cli.halted import halt_at
 
 if __name__ == "__main__":

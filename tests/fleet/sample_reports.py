@@ -1,7 +1,7 @@
 """Fleet reports for the tests of the table and the HTML page."""
 
-from requorum.reports.fleet import Approval, ClusterResult, FleetReport, FleetRow
-from requorum.shell import shellwords
+from requorum.base.shell import shellwords
+from requorum.features.fleet.reports import Approval, ClusterResult, FleetReport, FleetRow
 
 NOW = "2026-03-04T12:00:00Z"
 HOSTILE = (

@@ -9,7 +9,7 @@ import click
 import pytest
 
 from requorum.cli.registry import cli
-from requorum.fleet.workflows.table import BACKUP_UNKNOWN
+from requorum.features.fleet.workflows.table import BACKUP_UNKNOWN
 from tests.backup import recovery_site
 from tests.backup.recovery_site import new_key
 from tests.cli.process import finding_codes

@@ -5,9 +5,9 @@ import queue
 
 import pytest
 
-from requorum.fleet.definition import fleet_file
-from requorum.fleet.local.archivers import Archivers
-from requorum.fleet.local.records import DirectoryRecords
+from requorum.features.fleet.definition import fleet_file
+from requorum.features.fleet.local.archivers import Archivers
+from requorum.features.fleet.local.records import DirectoryRecords
 from requorum.hosts.ssh.logins import SHARED_SLOTS
 from requorum.operations.hosts import HostSelection
 from tests.backup import recovery_site

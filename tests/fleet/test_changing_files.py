@@ -5,9 +5,9 @@ import subprocess
 
 import pytest
 
-from requorum.backups import file_names
-from requorum.fleet.definition import fleet_file
-from requorum.fleet.local import records
+from requorum.features.fleet.definition import fleet_file
+from requorum.features.fleet.local import records
+from requorum.inventory import file_names
 from requorum.inventory.find import open_inventory
 from tests.cli.process import Requorum
 from tests.fleet.test_fleet_file import load

@@ -7,10 +7,10 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from requorum.errors import Refused, UsageError
-from requorum.fleet.definition import fleet_file, selection
-from requorum.fleet.model import Cluster, JobSettings
-from requorum.user_input.input_files import LimitError
+from requorum.base.errors import Refused, UsageError
+from requorum.base.user_input.input_files import LimitError
+from requorum.features.fleet.definition import fleet_file, selection
+from requorum.features.fleet.model import Cluster, JobSettings
 
 LABELED = """\
 clusters:

@@ -4,8 +4,8 @@ import os
 
 import pytest
 
-from requorum.errors import RequorumError, UsageError
-from requorum.fleet.definition import fleet_file, init
+from requorum.base.errors import RequorumError, UsageError
+from requorum.features.fleet.definition import fleet_file, init
 from requorum.inventory.find import open_inventory
 
 NATIVE = "schema: requorum/Inventory/v1\nhosts: {m1: {address: 127.0.0.1}}\n"

@@ -5,11 +5,11 @@ from dataclasses import replace
 
 import pytest
 
+from requorum.base.errors import Refused, UsageError
 from requorum.cli.fleet.job import job as job_command
-from requorum.errors import Refused, UsageError
-from requorum.fleet.jobs import management, manifests, protocol
+from requorum.features.fleet.jobs import management, manifests, protocol
+from requorum.features.fleet.reports import Approval
 from requorum.operations.hosts import HostSelection
-from requorum.reports.fleet import Approval
 from tests.backup.recovery_site import new_key
 from tests.cli.process import Requorum
 from tests.fleet.pod_inputs import fleet_of, task_for, write_inventory

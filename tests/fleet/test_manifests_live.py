@@ -8,8 +8,8 @@ import pytest
 
 from lab.programs import LabError
 from lab.servers import apiserver
-from requorum.errors import Refused
-from requorum.fleet.jobs import management, manifests, protocol
+from requorum.base.errors import Refused
+from requorum.features.fleet.jobs import management, manifests, protocol
 from requorum.operations.hosts import HostSelection
 from tests.fleet.pod_inputs import fleet_of, mount, task_for, write_inventory
 

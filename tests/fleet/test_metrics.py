@@ -9,10 +9,10 @@ import pytest
 from prometheus_client.parser import text_string_to_metric_families
 
 from lab.tools import promtool
+from requorum.base.errors import UsageError
 from requorum.cli.fleet import metrics
-from requorum.errors import UsageError
-from requorum.fleet.definition import fleet_file
-from requorum.fleet.workflows.status import status
+from requorum.features.fleet.definition import fleet_file
+from requorum.features.fleet.workflows.status import status
 from tests.fleet.stored import put, scope_of
 
 RULES = Path(__file__).parents[2] / "contrib/prometheus/fleet-alerts.yaml"

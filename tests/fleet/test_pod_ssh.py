@@ -4,8 +4,8 @@ import subprocess
 
 import pytest
 
-from requorum.errors import UsageError
-from requorum.fleet.jobs import portable
+from requorum.base.errors import UsageError
+from requorum.features.fleet.jobs import portable
 from requorum.hosts.ssh import client
 from tests.backup import sshd
 from tests.fleet.pod_inputs import enter_pod, task_for, write_inventory

@@ -7,8 +7,8 @@ from pathlib import Path
 import pytest
 
 from lab.machines import certificates
-from requorum.errors import Refused, UsageError
-from requorum.fleet.jobs import pod_setup, portable, protocol
+from requorum.base.errors import Refused, UsageError
+from requorum.features.fleet.jobs import pod_setup, portable, protocol
 from requorum.inventory.find import open_inventory
 from tests.fleet.pod_inputs import SSH, STORES, enter_pod, task_for, write_inventory
 

@@ -11,8 +11,8 @@ from random import Random
 
 import pytest
 
-from requorum.rehearsal import damage, scenarios, wreck
-from requorum.rehearsal.audit import audit
+from requorum.features.rehearsal import damage, scenarios, wreck
+from requorum.features.rehearsal.audit import audit
 from tests.cli.process import Requorum, wait_until
 
 from . import clusters

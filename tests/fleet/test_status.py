@@ -9,11 +9,11 @@ from dataclasses import replace
 import pytest
 
 from requorum.cli.fleet import output
-from requorum.fleet import results
-from requorum.fleet.engine import Task
-from requorum.fleet.local import records
-from requorum.fleet.workflows import table
-from requorum.fleet.workflows.status import status
+from requorum.features.fleet import results
+from requorum.features.fleet.engine import Task
+from requorum.features.fleet.local import records
+from requorum.features.fleet.workflows import table
+from requorum.features.fleet.workflows.status import status
 from tests.fleet.stored import ago, put, scope_of
 
 HOLD_CLAIM = """

@@ -10,12 +10,12 @@ from urllib.parse import urlsplit
 
 import pytest
 
-from requorum.fleet import results
-from requorum.fleet.engine import Task
-from requorum.fleet.local.records import DirectoryRecords
-from requorum.fleet.tasks.perform import perform
-from requorum.fleet.workflows import batches
-from requorum.fleet.workflows.sweep import sweep
+from requorum.features.fleet import results
+from requorum.features.fleet.engine import Task
+from requorum.features.fleet.local.records import DirectoryRecords
+from requorum.features.fleet.tasks.perform import perform
+from requorum.features.fleet.workflows import batches
+from requorum.features.fleet.workflows.sweep import sweep
 from requorum.operations.hosts import HostSelection
 from tests.cli.process import Requorum, wait_until
 from tests.fleet import clusters

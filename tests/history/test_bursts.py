@@ -2,10 +2,10 @@
 
 import pytest
 
-from requorum.history import reading
-from requorum.history.model import History, Version
-from requorum.history.objects import bursts
-from requorum.history.objects.catalog import Catalog
+from requorum.features.objects import bursts
+from requorum.features.objects.catalog import Catalog
+from requorum.features.objects.history import reading
+from requorum.features.objects.history.model import History, Version
 from tests.fixtures import kubernetes
 from tests.history.workload import DB, WAL, rewrite_wal
 

@@ -8,21 +8,21 @@ from dataclasses import replace
 import pytest
 
 from lab.tools import etcds
-from requorum.datafiles.files import DataFiles
-from requorum.etcdfiles.bolt.bbolt import Bolt
-from requorum.etcdfiles.faults import EtcdFileError
-from requorum.etcdfiles.messages import HardState
-from requorum.etcdfiles.mvcc import dbfile, verify
-from requorum.etcdfiles.replay import changes
-from requorum.etcdfiles.replay.past.evidence import StepEvidence
-from requorum.etcdfiles.replay.past.steps import Hole, Step
-from requorum.etcdfiles.replay.past.stored import Stored
-from requorum.etcdfiles.replay.requests import Grant, Revoke
-from requorum.etcdfiles.wal import waldir, writing
-from requorum.evidence.model import WalSlice
-from requorum.history import reading
-from requorum.history.archive.entries import Entries
+from requorum.etcd.bolt.bbolt import Bolt
+from requorum.etcd.faults import EtcdFileError
+from requorum.etcd.messages import HardState
+from requorum.etcd.mvcc import dbfile, verify
+from requorum.etcd.replay import changes
+from requorum.etcd.replay.past.evidence import StepEvidence
+from requorum.etcd.replay.past.steps import Hole, Step
+from requorum.etcd.replay.past.stored import Stored
+from requorum.etcd.replay.requests import Grant, Revoke
+from requorum.etcd.wal import waldir, writing
+from requorum.features.objects.history import reading
+from requorum.features.objects.history.archive.entries import Entries
 from requorum.hosts.connection import LocalConnection
+from requorum.survey.datafiles.files import DataFiles
+from requorum.survey.evidence.model import WalSlice
 from tests.history.workload import DB, WAL, record, rewrite_wal
 
 SEED = int(os.environ.get("REQUORUM_SEED", "0"))

@@ -10,8 +10,8 @@ from ruamel.yaml import YAML
 
 from lab.programs import run
 from lab.tools import etcds, packers
-from requorum.rehearsal import wreck
-from requorum.serialization import yaml_writer
+from requorum.base.serialization import yaml_writer
+from requorum.features.rehearsal import wreck
 from tests.cli.process import Requorum
 from tests.fixtures import kubernetes
 

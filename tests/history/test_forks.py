@@ -12,11 +12,11 @@ import pytest
 
 from requorum.cli.render.contents import print_fork
 from requorum.cli.terminal.console import Screen, strip_styles
-from requorum.history.objects.times import format_time
+from requorum.features.objects.commands.forks import find_fork
+from requorum.features.objects.times import format_time
+from requorum.features.rehearsal import cluster as members
+from requorum.features.rehearsal.gateway import Gateway, b64
 from requorum.operations import hosts, survey
-from requorum.operations.support.forks import find_fork
-from requorum.rehearsal import cluster as members
-from requorum.rehearsal.gateway import Gateway, b64
 from tests import suggested
 from tests.backup import recovery_site
 from tests.cli import history

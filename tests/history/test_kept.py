@@ -10,13 +10,13 @@ import pytest
 
 from lab.tools import python38
 from requorum.cli.render.contents import describe_kept
-from requorum.history.objects.times import format_time
+from requorum.features.objects.times import format_time
+from requorum.features.rehearsal.gateway import Gateway, b64
 from requorum.hosts.rpc import codec, validation
-from requorum.kubernetes.storage import keys
 from requorum.operations import hosts, survey
 from requorum.operations.support import contents
-from requorum.rehearsal.gateway import Gateway, b64
 from requorum.reports.contents import Kept
+from requorum.survey.kubernetes import keys
 from requorum.survey.readers import key_counts
 from requorum.survey.readers.source_state import State
 from tests.backup import recovery_site, test_archive

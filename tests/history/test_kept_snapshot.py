@@ -6,7 +6,7 @@ from pathlib import Path
 
 import pytest
 
-from requorum.rehearsal.gateway import b64
+from requorum.features.rehearsal.gateway import b64
 from tests.backup import recovery_site
 from tests.damage.cases import fill_wal_file
 

@@ -4,14 +4,14 @@ import random
 
 import pytest
 
-from requorum.etcdfiles.faults import EtcdFileError
-from requorum.etcdfiles.mvcc import dbfile, verify
-from requorum.history.losses import reading
+from requorum.etcd.faults import EtcdFileError
+from requorum.etcd.mvcc import dbfile, verify
 from requorum.hosts.connection import LocalConnection
 from requorum.hosts.rpc import codec, validation
+from requorum.runs.losses import reading
+from requorum.runs.workbench import rewind
 from requorum.survey.readers import lost_keys
 from requorum.survey.readers.lost_keys import CustomKinds, Query, Touched
-from requorum.workbench import rewind
 from tests.fixtures import kubernetes
 
 

@@ -5,10 +5,10 @@ import random
 
 import pytest
 
-from requorum.etcdfiles.wal import waldir
-from requorum.history import reading
-from requorum.rehearsal import cluster as members
-from requorum.rehearsal.gateway import b64
+from requorum.etcd.wal import waldir
+from requorum.features.objects.history import reading
+from requorum.features.rehearsal import cluster as members
+from requorum.features.rehearsal.gateway import b64
 from tests.cli import clusters
 from tests.cli.process import Requorum, wait_until
 from tests.fixtures import store

@@ -10,8 +10,8 @@ import sys
 import pytest
 import yaml
 
-from requorum.errors import UsageError
-from requorum.kubernetes.storage import applicable, decoding, encryption, fields, keys
+from requorum.base.errors import UsageError
+from requorum.survey.kubernetes import applicable, decoding, encryption, fields, keys
 from tests.fixtures import kubernetes, store
 
 CONFIG = kubernetes.ENCRYPTION.read_text()
@@ -78,7 +78,7 @@ def test_kind_is_matched_as_in_kubectl():
 
 
 def test_protobuf_is_imported_lazily():
-    code = "import sys; from requorum.kubernetes.storage import applicable, decoding; sys.exit('google.protobuf' in sys.modules)"
+    code = "import sys; from requorum.survey.kubernetes import applicable, decoding; sys.exit('google.protobuf' in sys.modules)"
     subprocess.run([sys.executable, "-c", code], check=True)
 
 

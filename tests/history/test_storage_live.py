@@ -6,8 +6,8 @@ import pytest
 
 from lab.servers import apiserver
 from lab.tools import kubernetes
-from requorum.kubernetes.storage import applicable, decoding, encryption, fields, keys, protobuf
-from requorum.rehearsal.cluster import free_ports
+from requorum.features.rehearsal.cluster import free_ports
+from requorum.survey.kubernetes import applicable, decoding, encryption, fields, keys, protobuf
 from tests.fixtures.kubernetes import DIRECTORY, ENCRYPTION, comparable, create_widget, kubectl, read_all
 from tests.history.kind_samples import samples
 

@@ -6,11 +6,11 @@ from random import Random
 
 import pytest
 
-from requorum.history import reading
-from requorum.history.objects import times
-from requorum.history.objects.catalog import Catalog
-from requorum.rehearsal.gateway import b64
-from requorum.user_input import times_and_names
+from requorum.base.user_input import times_and_names
+from requorum.features.objects import times
+from requorum.features.objects.catalog import Catalog
+from requorum.features.objects.history import reading
+from requorum.features.rehearsal.gateway import b64
 from tests.backup import recovery_site
 
 pytestmark = pytest.mark.etcd

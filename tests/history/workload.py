@@ -9,11 +9,11 @@ import subprocess
 from dataclasses import dataclass, field
 from pathlib import Path
 
-from requorum.etcdfiles.messages import HardState
-from requorum.etcdfiles.wal import waldir, writing
-from requorum.history.model import History
-from requorum.rehearsal import cluster
-from requorum.rehearsal.gateway import b64, decode_key_value
+from requorum.etcd.messages import HardState
+from requorum.etcd.wal import waldir, writing
+from requorum.features.objects.history.model import History
+from requorum.features.rehearsal import cluster
+from requorum.features.rehearsal.gateway import b64, decode_key_value
 
 DB, WAL = "member/snap/db", "member/wal"
 

@@ -5,10 +5,10 @@ from dataclasses import dataclass
 from pathlib import Path
 
 from lab.machines.host import Host
-from requorum.etcdfiles import datadir
-from requorum.etcdfiles.mvcc import dbfile
-from requorum.etcdfiles.wal import scan, waldir
-from requorum.etcdfiles.wal.scan import Record
+from requorum.etcd import datadir
+from requorum.etcd.mvcc import dbfile
+from requorum.etcd.wal import scan, waldir
+from requorum.etcd.wal.scan import Record
 
 DATA_DIR = "var/lib/etcd"
 

@@ -9,8 +9,8 @@ from lab.lab import Lab
 from lab.programs import LabError
 from lab.setups.management import SETTINGS
 from requorum import __version__
-from requorum.fleet.jobs import protocol
-from requorum.runtime.polling import attempts
+from requorum.base.runtime.polling import attempts
+from requorum.features.fleet.jobs import protocol
 from tests.limits import scaled_timeout
 
 from .world import World, journal_lines

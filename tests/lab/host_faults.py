@@ -25,7 +25,7 @@ from lab.machines import network
 from lab.programs import LabError
 from lab.setups import kubeadm
 from requorum.cli.terminal import wrapping
-from requorum.rehearsal import damage
+from requorum.features.rehearsal import damage
 from tests import suggested
 from tests.cli.terminal import Terminal
 from tests.field.operator import host_commands

@@ -20,7 +20,7 @@ ALL = ("node1", "node2", "node3")
 REPORT_CRC = """
 import random, sys
 sys.path.insert(0, sys.argv[1])
-from requorum.etcdfiles import checksum as c
+from requorum.etcd import checksum as c
 rng = random.Random(1)
 cases = [(rng.randbytes(size), rng.getrandbits(32)) for size in (*range(70), 1023, 4096, 100_003)]
 print(c.cpu_of_this_python(), c.crc32c.__qualname__, all(c.crc32c(*case) == c.crc32c_python(*case) for case in cases))

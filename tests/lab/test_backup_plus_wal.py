@@ -4,7 +4,7 @@ import shutil
 
 import pytest
 
-from requorum.etcdfiles.mvcc import dbfile
+from requorum.etcd.mvcc import dbfile
 
 from . import disk_damage
 

@@ -13,9 +13,9 @@ import pytest
 
 from lab.machines import network
 from lab.setups import ups, workloads
+from requorum.features.rehearsal.wreck import fingerprint
 from requorum.hosts.system import helper
 from requorum.hosts.workload_target import DEFAULT_IMAGE
-from requorum.rehearsal.wreck import fingerprint
 from tests.cli.process import halting_argv
 from tests.cli.terminal import run_scripted
 

@@ -12,8 +12,8 @@ from lab.machines import network
 from lab.machines.host import Host
 from lab.programs import LabError
 from lab.setups import containers
+from requorum.base.errors import RequorumError
 from requorum.deployments.container import engines
-from requorum.errors import RequorumError
 from requorum.hosts.connection import LocalConnection
 from requorum.hosts.system import container_state
 from tests.limits import scaled_timeout

@@ -9,9 +9,9 @@ import pytest
 from lab.field.layout import Plane
 from lab.field.plane import KEYS
 from lab.setups import workloads
+from requorum.base.serialization.decoding import build
 from requorum.deployments.controlplane import manual_commands
-from requorum.evidence.model import Service
-from requorum.serialization.decoding import build
+from requorum.survey.evidence.model import Service
 from tests.backup.recovery_site import new_key
 from tests.cli.process import warning_codes
 

@@ -8,7 +8,7 @@ import pytest
 from lab.field.installers import LAYOUTS
 from lab.field.member import QUOTA, UNITS
 from lab.programs import LabError
-from requorum.runtime.polling import attempts
+from requorum.base.runtime.polling import attempts
 from tests.field.cases import installer_case, random_case
 from tests.field.trial import run_case
 

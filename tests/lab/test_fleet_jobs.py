@@ -11,12 +11,12 @@ from lab.lab import Lab
 from lab.machines import network
 from lab.servers import minio
 from lab.setups import management
-from requorum.fleet import results
-from requorum.fleet.definition import fleet_file
-from requorum.fleet.engine import Task
-from requorum.fleet.jobs import manifests
-from requorum.fleet.jobs.protocol import EXIT_NO_RETRY, EXIT_RETRY
-from requorum.reports.fleet import Approval
+from requorum.features.fleet import results
+from requorum.features.fleet.definition import fleet_file
+from requorum.features.fleet.engine import Task
+from requorum.features.fleet.jobs import manifests
+from requorum.features.fleet.jobs.protocol import EXIT_NO_RETRY, EXIT_RETRY
+from requorum.features.fleet.reports import Approval
 from tests.backup.signing import new_signer
 
 from . import disk_damage

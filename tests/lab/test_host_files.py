@@ -12,10 +12,10 @@ import pytest
 
 from lab.setups import containers
 from lab.tools import etcds, kubernetes
+from requorum.base.errors import RequorumError
 from requorum.deployments import envfile, hostfile, kubelet, manifest
 from requorum.deployments.container import options
 from requorum.deployments.systemd import exec_line, unitfile
-from requorum.errors import RequorumError
 from requorum.hosts.connection import LocalConnection
 from requorum.hosts.system import systemd
 from tests.fixtures import hostfiles

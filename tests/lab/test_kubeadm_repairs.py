@@ -8,7 +8,7 @@ import yaml
 from cryptography import x509
 
 from lab.setups import kubeadm
-from requorum.rehearsal.wreck import fingerprint
+from requorum.features.rehearsal.wreck import fingerprint
 
 from . import host_faults as faults
 from .host_faults import kubectl

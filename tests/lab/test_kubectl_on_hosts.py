@@ -4,9 +4,9 @@ import shutil
 
 import pytest
 
+from requorum.features.power import nodes
 from requorum.hosts.connection import Connections
-from requorum.kubernetes import nodes
-from requorum.kubernetes.kubectl import ADMIN_KUBECONFIG, candidates
+from requorum.runs.kubernetes.kubectl import ADMIN_KUBECONFIG, candidates
 from tests.contract.test_kubernetes_api import register, server
 
 from .test_many_logins import behind_bastion

@@ -5,14 +5,14 @@ import socket
 import threading
 from dataclasses import replace
 
-from requorum.errors import Unreachable
+from requorum.base.errors import Unreachable
+from requorum.features.rehearsal.cluster import free_ports
 from requorum.hosts.connection import Connections
 from requorum.hosts.ssh import client, known_hosts
 from requorum.hosts.ssh.address import Address
 from requorum.hosts.sweep import sweep
 from requorum.hosts.system import net
 from requorum.operations.hosts import unavailable_hosts
-from requorum.rehearsal.cluster import free_ports
 
 from .test_ssh_and_sudo import SUDOERS, host
 

@@ -6,7 +6,7 @@ from random import Random
 import pytest
 
 from lab.tools import etcds
-from requorum.rehearsal import damage
+from requorum.features.rehearsal import damage
 
 from . import disk_damage
 from .world import WRITES, World

@@ -6,7 +6,7 @@ import pytest
 from cryptography import x509
 
 from lab.setups import kubeadm
-from requorum.etcdfiles.bolt.bbolt import Bolt
+from requorum.etcd.bolt.bbolt import Bolt
 from requorum.survey.readers.containerd_state import BLOBS, METADATA
 
 from . import host_faults as faults

@@ -4,10 +4,10 @@ from collections.abc import Callable, Sequence
 
 import pytest
 
-from requorum.procedures.model import StepKind
-from requorum.procedures.recover import REBUILD
-from requorum.run.engine import registry
-from requorum.run.support.step_type import nothing_to_undo
+from requorum.plans.model import StepKind
+from requorum.plans.recover import REBUILD
+from requorum.runs.engine import registry
+from requorum.runs.support.step_type import nothing_to_undo
 from tests.limits import scaled_timeout
 
 from .world import Child, World, break_all_members, suspend, unsuspend

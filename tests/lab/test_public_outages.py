@@ -11,7 +11,7 @@ from random import Random
 
 import pytest
 
-from requorum.rehearsal import damage
+from requorum.features.rehearsal import damage
 
 from . import disk_damage
 from . import host_faults as faults

@@ -7,8 +7,8 @@ from pathlib import Path
 import pytest
 
 from lab.machines import images, podimages
+from requorum.base.shell import ctr
 from requorum.hosts.system.image_pins import PIN
-from requorum.shell import ctr
 
 from .conftest import KUBERNETES
 from .world import World, break_all_members, suspend, unsuspend

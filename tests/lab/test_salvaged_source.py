@@ -4,7 +4,7 @@ from random import Random
 
 import pytest
 
-from requorum.rehearsal import damage
+from requorum.features.rehearsal import damage
 
 from . import disk_damage
 

@@ -4,7 +4,7 @@ import json
 
 import pytest
 
-from requorum.rehearsal.damage import write_at
+from requorum.features.rehearsal.damage import write_at
 
 pytestmark = [pytest.mark.etcd, pytest.mark.timeout(600), pytest.mark.slow]
 PORTS = {"a": 2379, "b": 3379, "c": 4379}

@@ -11,8 +11,8 @@ from ruamel.yaml import YAML
 
 from lab.lab import ROOT
 from lab.setups import ups
-from requorum.etcdfiles.mvcc import verify
-from requorum.rehearsal.wreck import fingerprint
+from requorum.etcd.mvcc import verify
+from requorum.features.rehearsal.wreck import fingerprint
 
 from . import disk_damage
 from .test_kubernetes import DEPLOYMENT, WEBHOOK, assert_scales, deploy
@@ -40,7 +40,7 @@ STARTUP_STEPS = ["lock", "switch on", "prove return", "start services", "uncordo
 ALARM = """
 import sys
 from lab import lab, load
-from requorum.rehearsal.gateway import Gateway
+from requorum.features.rehearsal.gateway import Gateway
 cluster = lab.Lab.load(sys.argv[1])
 gateway = Gateway(cluster.endpoints["node1"], context=load.tls_context(cluster))
 gateway.call("/v3/maintenance/alarm", {"action": 1, "memberID": 7, "alarm": 1})

@@ -16,7 +16,7 @@ from pathlib import Path
 import pytest
 
 from lab.machines import rootfs
-from requorum.errors import Unreachable
+from requorum.base.errors import Unreachable
 from requorum.hosts.connection import Connections
 from requorum.hosts.ssh import client, known_hosts
 from requorum.hosts.ssh.address import Address

@@ -16,7 +16,7 @@ import pytest
 from lab.machines import certificates
 from lab.programs import LabError
 from lab.setups.kubespray import CERTIFICATES
-from requorum.runtime.polling import wait_until
+from requorum.base.runtime.polling import wait_until
 from requorum.verdict.start_checks import check_of
 from tests.limits import scaled_timeout
 

@@ -20,7 +20,7 @@ from lab.setups import management
 from lab.setups.releases import Release
 from lab.setups.workloads import SCRIPTED_IMAGE
 from requorum import __version__
-from requorum.rehearsal.wreck import fingerprint
+from requorum.features.rehearsal.wreck import fingerprint
 from tests.backup.signing import new_signer
 
 from .test_backup_schedule import archive_settings, s3_store, verified, wait_for_shipment

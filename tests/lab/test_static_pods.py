@@ -13,7 +13,7 @@ from ruamel.yaml import YAML
 from lab.machines import podimages
 from lab.setups import kubeadm
 from lab.tools import etcds
-from requorum.proof.prove import GRACE_SECONDS
+from requorum.runs.verify.prove import GRACE_SECONDS
 
 from . import disk_damage
 from .world import MANIFESTS, Child, HostState, World, break_all_members, suspend, unsuspend

@@ -6,7 +6,7 @@ from collections.abc import Callable
 import pytest
 
 from lab.tools import etcds
-from requorum.etcdfiles.mvcc import dbfile
+from requorum.etcd.mvcc import dbfile
 
 from . import disk_damage
 from .world import World

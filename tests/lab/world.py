@@ -23,8 +23,8 @@ from lab.machines.host import Host
 from lab.programs import LabError, path_without_venv
 from lab.setups import containers, kubeadm
 from lab.setups.kubespray import SERVICES
-from requorum.etcdfiles.mvcc import verify
-from requorum.rehearsal.wreck import Fingerprint, fingerprint
+from requorum.etcd.mvcc import verify
+from requorum.features.rehearsal.wreck import Fingerprint, fingerprint
 from tests import suggested
 from tests.cli.process import logged_error
 from tests.cli.terminal import run_scripted

@@ -6,14 +6,14 @@ from random import Random
 
 import pytest
 
-from requorum.backups.archive import layout, shipments, upkeep
-from requorum.backups.archive.shipments import Anchor, Header, Shipment
-from requorum.backups.stores.directory import DirectoryStore
-from requorum.etcdfiles import messages
-from requorum.etcdfiles.messages import Entry, SnapshotRecord
-from requorum.etcdfiles.wal import following, writing
-from requorum.etcdfiles.wal.chain import SNAPSHOT
-from requorum.etcdfiles.wal.following import Lacking, Report
+from requorum.etcd import messages
+from requorum.etcd.messages import Entry, SnapshotRecord
+from requorum.etcd.wal import following, writing
+from requorum.etcd.wal.chain import SNAPSHOT
+from requorum.etcd.wal.following import Lacking, Report
+from requorum.features.backups.archive import layout, shipments, upkeep
+from requorum.features.backups.archive.shipments import Anchor, Header, Shipment
+from requorum.features.backups.stores.directory import DirectoryStore
 
 SERIES = layout.Series("20260101T000000Z-abcdef", "1f", "prod")
 START = 1_767_225_600

@@ -7,10 +7,10 @@ import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
-from requorum.etcdfiles.bolt import bbolt
-from requorum.etcdfiles.bolt.editing import Edit
-from requorum.etcdfiles.bolt.layout import Layout
-from requorum.etcdfiles.bolt.tree import Tree
+from requorum.etcd.bolt import bbolt
+from requorum.etcd.bolt.editing import Edit
+from requorum.etcd.bolt.layout import Layout
+from requorum.etcd.bolt.tree import Tree
 from requorum.hosts.system import files
 from tests.fixtures.restoring import contents
 

@@ -14,9 +14,9 @@ from pathlib import Path
 
 import pytest
 
-from requorum.etcdfiles import protowire
-from requorum.etcdfiles.messages import Entry, HardState, SnapshotRecord
-from requorum.etcdfiles.wal import scan, writing
+from requorum.etcd import protowire
+from requorum.etcd.messages import Entry, HardState, SnapshotRecord
+from requorum.etcd.wal import scan, writing
 
 pytestmark = pytest.mark.timeout(300)
 CPU_SECONDS = 60
@@ -24,9 +24,9 @@ CPU_SECONDS = 60
 MEMORY_BYTES = 1 << 30
 
 READERS = {
-    "wal": "from requorum.etcdfiles.wal import waldir; waldir.read_log(sys.argv[1])",
-    "db": "from requorum.etcdfiles.mvcc import verify; verify.verify_db(sys.argv[1])",
-    "snap": "from requorum.etcdfiles.raft import snapfile; snapfile.read_snap(sys.argv[1])",
+    "wal": "from requorum.etcd.wal import waldir; waldir.read_log(sys.argv[1])",
+    "db": "from requorum.etcd.mvcc import verify; verify.verify_db(sys.argv[1])",
+    "snap": "from requorum.etcd.raft import snapfile; snapfile.read_snap(sys.argv[1])",
     "config": "from requorum.deployments import settings; settings.from_yaml(raw(), 'x')",
     "manifest": "from requorum.deployments import manifest, podvariables; "
     "manifest.read(raw(), 'x', podvariables.Node(name='n', ip=''))",
@@ -40,8 +40,8 @@ READERS = {
 }
 SCRIPT = """
 import sys
-from requorum.errors import RequorumError
-from requorum.etcdfiles.faults import EtcdFileError
+from requorum.base.errors import RequorumError
+from requorum.etcd.faults import EtcdFileError
 def raw():
     from pathlib import Path
     from requorum.hosts.system import files

@@ -2,12 +2,12 @@
 
 from random import Random
 
-from requorum.etcdfiles.messages import Entry, HardState, SnapshotRecord
-from requorum.etcdfiles.protowire import bytes_field, int_field
-from requorum.etcdfiles.replay import changes, requests, simulate
-from requorum.etcdfiles.replay.partial import PartialStore
-from requorum.etcdfiles.wal import writing
-from requorum.salvage.repair.replaying import encoded
+from requorum.etcd.messages import Entry, HardState, SnapshotRecord
+from requorum.etcd.protowire import bytes_field, int_field
+from requorum.etcd.replay import changes, requests, simulate
+from requorum.etcd.replay.partial import PartialStore
+from requorum.etcd.wal import writing
+from requorum.features.salvage.repair.replaying import encoded
 from tests.contract.differential import Client
 
 RAFT_FIELDS = {"Put": 4, "DeleteRange": 5, "Txn": 6, "Compaction": 7, "Grant": 8, "Revoke": 9}

@@ -7,10 +7,10 @@ import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
-from requorum.etcdfiles.bolt import bbolt
-from requorum.etcdfiles.bolt.bbolt import Bolt, Bucket
-from requorum.etcdfiles.bolt.tree import Tree
-from requorum.etcdfiles.checksum import fnv1a64
+from requorum.etcd.bolt import bbolt
+from requorum.etcd.bolt.bbolt import Bolt, Bucket
+from requorum.etcd.bolt.tree import Tree
+from requorum.etcd.checksum import fnv1a64
 from tests.limits import examples
 
 PAGE = 512

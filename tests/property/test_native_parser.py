@@ -6,11 +6,11 @@ from random import Random
 
 import pytest
 
-from requorum.backups.archive import native
-from requorum.etcdfiles import messages, protowire
-from requorum.etcdfiles.messages import Entry
-from requorum.etcdfiles.replay import requests, simulate
-from requorum.etcdfiles.wal import scan, writing
+from requorum.etcd import messages, protowire
+from requorum.etcd.messages import Entry
+from requorum.etcd.replay import requests, simulate
+from requorum.etcd.wal import scan, writing
+from requorum.survey.datafiles import native
 from tests.contract.differential import Client
 from tests.property.test_interpreters import encode, message
 

@@ -17,16 +17,16 @@ import pytest
 from hypothesis import HealthCheck, given, settings
 from hypothesis import strategies as st
 
-from requorum.etcdfiles import checksum, datadir, messages, protowire
-from requorum.etcdfiles.bolt import bbolt
-from requorum.etcdfiles.bolt.bbolt import BadPage, Bolt
-from requorum.etcdfiles.faults import EtcdFileError
-from requorum.etcdfiles.messages import Entry
-from requorum.etcdfiles.mvcc import dbfile, records, usage, verify
-from requorum.etcdfiles.protowire import WireError
-from requorum.etcdfiles.raft import snapfile
-from requorum.etcdfiles.replay import matching, requests, simulate
-from requorum.etcdfiles.wal import scan, waldir
+from requorum.etcd import checksum, datadir, messages, protowire
+from requorum.etcd.bolt import bbolt
+from requorum.etcd.bolt.bbolt import BadPage, Bolt
+from requorum.etcd.faults import EtcdFileError
+from requorum.etcd.messages import Entry
+from requorum.etcd.mvcc import dbfile, records, usage, verify
+from requorum.etcd.protowire import WireError
+from requorum.etcd.raft import snapfile
+from requorum.etcd.replay import matching, requests, simulate
+from requorum.etcd.wal import scan, waldir
 from requorum.survey.readers import server_log
 from tests.fixtures import store
 from tests.limits import scaled_timeout

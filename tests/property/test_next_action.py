@@ -10,15 +10,15 @@ from random import Random
 
 import pytest
 
+from requorum.base.errors import Refused
 from requorum.cli.commands.member import replace_member
 from requorum.cli.commands.recover import recover
-from requorum.errors import Refused
-from requorum.evidence.model import HostEvidence, OffHost, Unknown
-from requorum.procedures import gates, names
-from requorum.procedures.recover import make_plan
-from requorum.procedures.replace import replace_plan
-from requorum.proof.actions import NO_ANSWERS, Ask, Done, Run, Situation
-from requorum.proof.next_step import next_action
+from requorum.plans import gates, names
+from requorum.plans.guidance.actions import NO_ANSWERS, Ask, Done, Run, Situation
+from requorum.plans.guidance.next_step import next_action
+from requorum.plans.recover import make_plan
+from requorum.plans.replace import replace_plan
+from requorum.survey.evidence.model import HostEvidence, OffHost, Unknown
 from requorum.verdict.decide import decide
 
 from .lives.backups import generate_backed_up

@@ -8,13 +8,13 @@ import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
-from requorum.etcdfiles import checksum
-from requorum.etcdfiles.messages import KeyValue
-from requorum.etcdfiles.mvcc import dbfile, emptydb
-from requorum.etcdfiles.protowire import bytes_field
-from requorum.etcdfiles.replay import alignment, overlap
-from requorum.etcdfiles.replay.alignment import CONCLUSIVE_MATCHES
-from requorum.etcdfiles.replay.simulate import Store
+from requorum.etcd import checksum
+from requorum.etcd.messages import KeyValue
+from requorum.etcd.mvcc import dbfile, emptydb
+from requorum.etcd.protowire import bytes_field
+from requorum.etcd.replay import alignment, overlap
+from requorum.etcd.replay.alignment import CONCLUSIVE_MATCHES
+from requorum.etcd.replay.simulate import Store
 from tests.unit.test_simulate import DELETE, EQUAL, PUT, TXN, Op, condition, delete, log, put, txn
 
 RANDOMS = st.randoms(use_true_random=True)

@@ -7,8 +7,8 @@ from random import Random
 import pytest
 
 from requorum.cli.render.verdict import print_verdict
-from requorum.evidence.model import BaseFit, Reapplied, SalvagedDb
-from requorum.evidence.salvage import SalvageSummary
+from requorum.survey.evidence.model import BaseFit, Reapplied, SalvagedDb
+from requorum.survey.evidence.salvage import SalvageSummary
 from requorum.verdict.decide import decide
 from requorum.verdict.recovery import ranking
 from tests.unit import evidence

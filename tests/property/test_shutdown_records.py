@@ -8,9 +8,9 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from requorum.evidence.shutdown_record import RecordedDisk, ShutdownRecord
-from requorum.procedures import startup
-from requorum.proof import trends
+from requorum.features.power.plans import startup
+from requorum.operations.health import trends
+from requorum.survey.evidence.shutdown_record import RecordedDisk, ShutdownRecord
 from requorum.verdict.cluster import shutdown_record
 from requorum.verdict.decide import decide
 from tests.unit import evidence

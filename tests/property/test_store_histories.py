@@ -12,8 +12,8 @@ from random import Random
 
 import pytest
 
-from requorum.backups.timelines import ownership
-from requorum.backups.timelines.history import History, read_history
+from requorum.features.backups.timelines import ownership
+from requorum.features.backups.timelines.history import History, read_history
 
 from .stores.sites import Sites
 from .stores.world import World, recent

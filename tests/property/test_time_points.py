@@ -8,13 +8,13 @@ from types import SimpleNamespace
 
 import pytest
 
-from requorum.backups.archive import layout, shipments
-from requorum.backups.selection import Backup
-from requorum.backups.timelines import points
-from requorum.errors import UsageError
-from requorum.history.model import History
-from requorum.history.objects import times
-from requorum.history.objects.catalog import Catalog
+from requorum.base.errors import UsageError
+from requorum.features.backups.archive import layout, shipments
+from requorum.features.backups.selection import Backup
+from requorum.features.backups.timelines import points
+from requorum.features.objects import times
+from requorum.features.objects.catalog import Catalog
+from requorum.features.objects.history.model import History
 from tests.backup import stored
 
 START, SECONDS = 1_700_000_000, 600

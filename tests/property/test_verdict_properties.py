@@ -18,10 +18,13 @@ import pytest
 from hypothesis import HealthCheck, given, settings
 from hypothesis import strategies as st
 
-from requorum.errors import RequorumError
-from requorum.evidence import codec
-from requorum.evidence.merge_plan import MergePlan, plan_merges
-from requorum.evidence.model import (
+from requorum.base.errors import RequorumError
+from requorum.base.serialization import json_upgrade
+from requorum.plans.model import Plan
+from requorum.plans.recover import make_plan
+from requorum.survey.evidence import codec
+from requorum.survey.evidence.merge_plan import MergePlan, plan_merges
+from requorum.survey.evidence.model import (
     DbEvidence,
     DbStatus,
     DiskLayout,
@@ -41,9 +44,6 @@ from requorum.evidence.model import (
     VoterSet,
     WalSlice,
 )
-from requorum.procedures.model import Plan
-from requorum.procedures.recover import make_plan
-from requorum.serialization import json_upgrade
 from requorum.verdict import model
 from requorum.verdict.decide import decide
 from requorum.verdict.model import BARE_DB, OWN_LOG, Source, Verdict

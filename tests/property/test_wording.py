@@ -9,7 +9,7 @@ from pathlib import Path
 
 import pytest
 
-from requorum.rehearsal import damage
+from requorum.features.rehearsal import damage
 from tests.fixtures import store
 from tests.property.wording import rewrite
 

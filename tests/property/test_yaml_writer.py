@@ -6,8 +6,8 @@ import pytest
 import yaml
 from ruamel.yaml import YAML
 
+from requorum.base.serialization import yaml_writer
 from requorum.deployments.goyaml import document
-from requorum.serialization import yaml_writer
 
 PIECES = [
     *"019.:_-+eExXob#&*!|>'\"%@`[]{},?~=<yYnN \t\n\u00e4\u0085\u2028\x1b",

@@ -21,12 +21,12 @@ import pytest
 
 from requorum.deployments.process import driver as process
 from requorum.deployments.process.values import ProcessDeployment
-from requorum.etcd import binaries, client
-from requorum.etcdfiles.wal import waldir
+from requorum.etcd.wal import waldir
+from requorum.features.rehearsal import cluster, wreck
+from requorum.features.rehearsal.cluster import Member
+from requorum.features.rehearsal.load import Load
 from requorum.hosts.connection import LocalConnection
-from requorum.rehearsal import cluster, wreck
-from requorum.rehearsal.cluster import Member
-from requorum.rehearsal.load import Load
+from requorum.hosts.etcd_programs import binaries, client
 from tests import forked
 from tests.limits import scaled_timeout
 from tests.rehearsal import killer

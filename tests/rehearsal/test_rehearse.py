@@ -13,7 +13,7 @@ from typing import Any
 import pytest
 
 from lab.tools import etcds
-from requorum.rehearsal.scenarios import DEFAULT, SCENARIOS, Scenario
+from requorum.features.rehearsal.scenarios import DEFAULT, SCENARIOS, Scenario
 
 SECONDS = 600
 FIELDS = {

@@ -8,8 +8,8 @@ from contextlib import closing, contextmanager
 from dataclasses import dataclass
 from pathlib import Path
 
-from requorum.rehearsal import cluster
-from requorum.rehearsal.gateway import Gateway, RequestFailed, b64
+from requorum.features.rehearsal import cluster
+from requorum.features.rehearsal.gateway import Gateway, RequestFailed, b64
 from tests.cli.process import wait_until
 from tests.damage import rawdisk
 from tests.limits import scaled_timeout

@@ -5,9 +5,9 @@ import shutil
 import time
 from random import Random
 
-from requorum.etcdfiles.wal import scan, waldir, writing
+from requorum.etcd.wal import scan, waldir, writing
+from requorum.features.rehearsal import damage
 from requorum.operations import rebuild, survey
-from requorum.rehearsal import damage
 from tests.cli.process import Requorum
 from tests.contract.wal_rewrite import rewrite_wal
 from tests.damage import rawdisk

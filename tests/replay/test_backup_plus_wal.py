@@ -3,8 +3,8 @@
 import pytest
 
 from lab.tools import etcds
-from requorum.rehearsal import damage
-from requorum.rehearsal.gateway import RequestFailed
+from requorum.features.rehearsal import damage
+from requorum.features.rehearsal.gateway import RequestFailed
 
 from .recording import record
 from .scene import Scene, codes, corrupt, entry_record, purge

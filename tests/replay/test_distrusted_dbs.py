@@ -5,7 +5,7 @@ import subprocess
 
 import pytest
 
-from requorum.etcdfiles.wal import waldir
+from requorum.etcd.wal import waldir
 from tests.cli.process import wait_until
 from tests.contract.wal_rewrite import rewrite_wal
 

@@ -5,8 +5,8 @@ from dataclasses import replace
 
 import pytest
 
-from requorum.etcdfiles.wal import waldir
-from requorum.rehearsal import damage
+from requorum.etcd.wal import waldir
+from requorum.features.rehearsal import damage
 from tests.contract.wal_rewrite import rewrite_wal
 
 from .recording import record

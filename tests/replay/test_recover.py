@@ -6,7 +6,7 @@ from contextlib import closing
 
 import pytest
 
-from requorum.rehearsal.gateway import Gateway
+from requorum.features.rehearsal.gateway import Gateway
 from tests.cli.process import Requorum
 
 from .recording import record

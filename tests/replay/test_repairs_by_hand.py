@@ -6,8 +6,8 @@ from contextlib import closing
 
 import pytest
 
-from requorum.etcdfiles.wal.reading import SEGMENT_BYTES
-from requorum.rehearsal.gateway import Gateway
+from requorum.etcd.wal.reading import SEGMENT_BYTES
+from requorum.features.rehearsal.gateway import Gateway
 
 from .recording import TOKEN, record
 from .scene import corrupt, purge

@@ -7,9 +7,9 @@ from pathlib import Path
 
 import pytest
 
-from requorum.etcdfiles.mvcc import dbfile
-from requorum.rehearsal import damage
-from requorum.rehearsal.gateway import b64
+from requorum.etcd.mvcc import dbfile
+from requorum.features.rehearsal import damage
+from requorum.features.rehearsal.gateway import b64
 from requorum.survey.compare.base_fit import WINDOWS
 
 from .recording import TOKEN, record

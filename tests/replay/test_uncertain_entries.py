@@ -4,9 +4,9 @@ import dataclasses
 
 import pytest
 
-from requorum.etcdfiles.messages import Entry
-from requorum.etcdfiles.wal import waldir
-from requorum.rehearsal import damage
+from requorum.etcd.messages import Entry
+from requorum.etcd.wal import waldir
+from requorum.features.rehearsal import damage
 from tests.contract.wal_rewrite import rewrite_wal
 
 from .scene import entry_record

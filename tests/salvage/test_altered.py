@@ -6,11 +6,11 @@ from random import Random
 
 import pytest
 
-from requorum.etcdfiles import messages, protowire
-from requorum.etcdfiles.messages import encode_key_value
-from requorum.salvage import combine
-from requorum.salvage.model import main_of, revision_key
-from requorum.salvage.read import values
+from requorum.etcd import messages, protowire
+from requorum.etcd.messages import encode_key_value
+from requorum.features.salvage import combine
+from requorum.features.salvage.model import main_of, revision_key
+from requorum.features.salvage.read import values
 from tests.damage import rawdisk
 from tests.fixtures import kubernetes
 from tests.salvage.campaign import contents

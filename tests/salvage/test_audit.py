@@ -5,10 +5,10 @@ import shutil
 import pytest
 
 from lab.tools import etcds
-from requorum.operations.salvage import salvage
-from requorum.rehearsal.gateway import RequestFailed, b64
-from requorum.salvage import combine
-from requorum.salvage.model import main_of
+from requorum.features.rehearsal.gateway import RequestFailed, b64
+from requorum.features.salvage import combine
+from requorum.features.salvage.command import salvage
+from requorum.features.salvage.model import main_of
 from tests.damage import rawdisk
 from tests.fixtures import kubernetes
 from tests.replay import recording

@@ -5,9 +5,9 @@ from dataclasses import replace
 import pytest
 
 from lab.tools import etcds
-from requorum.etcdfiles.bolt import bbolt
-from requorum.etcdfiles.bolt.layout import encode_leaf, encode_page
-from requorum.salvage.combine import combine
+from requorum.etcd.bolt import bbolt
+from requorum.etcd.bolt.layout import encode_leaf, encode_page
+from requorum.features.salvage.combine import combine
 from tests.damage import rawdisk
 from tests.salvage.campaign import contents, stores, tools
 from tests.salvage.campaign.judge import Judgment

@@ -11,17 +11,17 @@ from random import Random
 
 import pytest
 
-from requorum.etcdfiles import messages, protowire
-from requorum.etcdfiles.bolt import bbolt
-from requorum.rehearsal import cluster
-from requorum.rehearsal.gateway import Gateway, b64
-from requorum.salvage.combine import combine
-from requorum.salvage.model import BucketState, NothingToSalvage, SalvageResult, main_of
-from requorum.salvage.read import buckets, pages, values
-from requorum.salvage.read.examine import examine, examine_file
-from requorum.salvage.read.keytree import KeyTree
-from requorum.salvage.read.remains import Spool
-from requorum.salvage.write.snapshot import write_snapshot
+from requorum.etcd import messages, protowire
+from requorum.etcd.bolt import bbolt
+from requorum.features.rehearsal import cluster
+from requorum.features.rehearsal.gateway import Gateway, b64
+from requorum.features.salvage.combine import combine
+from requorum.features.salvage.model import BucketState, NothingToSalvage, SalvageResult, main_of
+from requorum.features.salvage.read import buckets, pages, values
+from requorum.features.salvage.read.examine import examine, examine_file
+from requorum.features.salvage.read.keytree import KeyTree
+from requorum.features.salvage.read.remains import Spool
+from requorum.features.salvage.write.snapshot import write_snapshot
 
 COMMITS = 5
 PAGE = os.sysconf("SC_PAGE_SIZE")

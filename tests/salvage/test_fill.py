@@ -6,9 +6,9 @@ from random import Random
 
 import pytest
 
-from requorum.etcdfiles.bolt import bbolt
-from requorum.etcdfiles.wal import waldir, writing
-from requorum.salvage import combine
+from requorum.etcd.bolt import bbolt
+from requorum.etcd.wal import waldir, writing
+from requorum.features.salvage import combine
 from tests.fixtures import archive, kubernetes, store
 from tests.salvage.test_engine import salvage_alone
 

@@ -2,13 +2,13 @@
 
 import pytest
 
-from requorum.etcdfiles import protowire
-from requorum.salvage import combine
-from requorum.salvage.model import END, START, Gap, Record, main_of, revision_key
-from requorum.salvage.read.examine import examine
-from requorum.salvage.read.remains import Offer
-from requorum.salvage.repair.comparing import name_of
-from requorum.salvage.write.snapshot import write_snapshot
+from requorum.etcd import protowire
+from requorum.features.salvage import combine
+from requorum.features.salvage.model import END, START, Gap, Record, main_of, revision_key
+from requorum.features.salvage.read.examine import examine
+from requorum.features.salvage.read.remains import Offer
+from requorum.features.salvage.repair.comparing import name_of
+from requorum.features.salvage.write.snapshot import write_snapshot
 from tests.fixtures import kubernetes
 from tests.history.workload import rewrite_wal
 from tests.salvage.test_fill import items, members

@@ -6,10 +6,10 @@ import shutil
 
 import pytest
 
+from requorum.features.rehearsal.gateway import RequestFailed, b64
+from requorum.features.salvage import combine
+from requorum.features.salvage.command import salvage
 from requorum.operations import rebuild
-from requorum.operations.salvage import salvage
-from requorum.rehearsal.gateway import RequestFailed, b64
-from requorum.salvage import combine
 from tests.damage import cli_claims
 from tests.history.workload import rewrite_wal
 from tests.replay import recording

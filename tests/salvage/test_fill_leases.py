@@ -4,11 +4,11 @@ from dataclasses import replace
 
 import pytest
 
-from requorum.etcdfiles.protowire import bytes_field, int_field
-from requorum.etcdfiles.wal import waldir, writing
-from requorum.salvage import combine
-from requorum.salvage.repair import tail
-from requorum.salvage.repair.bucket_states import lease_key
+from requorum.etcd.protowire import bytes_field, int_field
+from requorum.etcd.wal import waldir, writing
+from requorum.features.salvage import combine
+from requorum.features.salvage.repair import tail
+from requorum.features.salvage.repair.bucket_states import lease_key
 from tests.salvage.test_fill import destroy, items
 from tests.salvage.test_fill_end import index_of, oldest_first, rewritten
 

@@ -8,7 +8,7 @@ from random import Random
 
 import pytest
 
-from requorum.etcdfiles.mvcc import dbfile
+from requorum.etcd.mvcc import dbfile
 from tests.backup import recovery_site
 from tests.damage import rawdisk
 from tests.damage.cases import fill_wal_file

@@ -4,9 +4,9 @@ import struct
 
 import pytest
 
-from requorum.etcdfiles import protowire
-from requorum.salvage.model import revision_key
-from requorum.salvage.read import leaves, pages, values
+from requorum.etcd import protowire
+from requorum.features.salvage.model import revision_key
+from requorum.features.salvage.read import leaves, pages, values
 
 
 @pytest.fixture

@@ -6,9 +6,9 @@ from dataclasses import replace
 
 import pytest
 
-from requorum.etcd import binaries
+from requorum.features.rehearsal.gateway import RequestFailed, b64
+from requorum.hosts.etcd_programs import binaries
 from requorum.operations import rebuild
-from requorum.rehearsal.gateway import RequestFailed, b64
 from tests.backup import recovery_site
 from tests.salvage.campaign import contents
 

@@ -10,12 +10,12 @@ from random import Random
 
 import pytest
 
-from requorum.errors import Refused
-from requorum.etcdfiles.wal import waldir
+from requorum.base.errors import Refused
+from requorum.etcd.wal import waldir
+from requorum.features.rehearsal import damage
+from requorum.features.rehearsal.gateway import Gateway, RequestFailed
+from requorum.features.salvage.combine import combine
 from requorum.operations import rebuild, survey
-from requorum.rehearsal import damage
-from requorum.rehearsal.gateway import Gateway, RequestFailed
-from requorum.salvage.combine import combine
 from tests.cli.process import Requorum
 from tests.contract.wal_rewrite import rewrite_wal
 from tests.damage import cli_claims, rawdisk

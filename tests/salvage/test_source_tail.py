@@ -6,9 +6,9 @@ from dataclasses import replace
 
 import pytest
 
-from requorum.etcdfiles.wal import waldir
+from requorum.etcd.wal import waldir
+from requorum.features.rehearsal.gateway import Gateway
 from requorum.operations import rebuild
-from requorum.rehearsal.gateway import Gateway
 from tests.cli.process import Requorum, argv, warning_codes
 from tests.cli.terminal import Terminal
 from tests.contract.wal_rewrite import rewrite_wal

@@ -5,10 +5,10 @@ from itertools import pairwise
 import pytest
 
 from lab.tools import etcds
-from requorum.etcdfiles.bolt import bbolt
-from requorum.etcdfiles.bolt.layout import encode_leaf, encode_page
-from requorum.salvage.combine import combine
-from requorum.salvage.model import main_of
+from requorum.etcd.bolt import bbolt
+from requorum.etcd.bolt.layout import encode_leaf, encode_page
+from requorum.features.salvage.combine import combine
+from requorum.features.salvage.model import main_of
 from tests.damage import rawdisk
 from tests.salvage.campaign import contents, stores
 from tests.salvage.campaign.judge import Judgment

@@ -6,11 +6,11 @@ import pytest
 
 from lab.programs import run
 from lab.tools import bbolt, etcds
-from requorum.etcdfiles import checksum
-from requorum.rehearsal import cluster
-from requorum.salvage import combine
-from requorum.salvage.model import revision_key
-from requorum.salvage.read.examine import examine
+from requorum.etcd import checksum
+from requorum.features.rehearsal import cluster
+from requorum.features.salvage import combine
+from requorum.features.salvage.model import revision_key
+from requorum.features.salvage.read.examine import examine
 from tests.damage import rawdisk
 from tests.fixtures import kubernetes
 from tests.salvage.campaign import contents

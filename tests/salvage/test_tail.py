@@ -6,17 +6,17 @@ from random import Random
 
 import pytest
 
-from requorum.etcdfiles.messages import Entry, decode_key_value
-from requorum.etcdfiles.protowire import bytes_field, int_field
-from requorum.etcdfiles.replay import requests, simulate
-from requorum.etcdfiles.replay.partial import PartialStore
+from requorum.etcd.messages import Entry, decode_key_value
+from requorum.etcd.protowire import bytes_field, int_field
+from requorum.etcd.replay import requests, simulate
+from requorum.etcd.replay.partial import PartialStore
+from requorum.features.salvage import combine
+from requorum.features.salvage.command import salvage
+from requorum.features.salvage.model import main_of
+from requorum.features.salvage.read.examine import examine
+from requorum.features.salvage.repair import tail
+from requorum.features.salvage.repair.tail import witnessed
 from requorum.operations import rebuild
-from requorum.operations.salvage import salvage
-from requorum.salvage import combine
-from requorum.salvage.model import main_of
-from requorum.salvage.read.examine import examine
-from requorum.salvage.repair import tail
-from requorum.salvage.repair.tail import witnessed
 from tests.history import workload
 from tests.history.workload import DB, WAL
 from tests.salvage.test_fill import destroy, items

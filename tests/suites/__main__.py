@@ -16,8 +16,8 @@ from lab.machines import rootfs
 from lab.programs import LabError
 from lab.tools import etcds
 from release import runtime
+from requorum.base.errors import INTERRUPTED, RequorumError
 from requorum.cli.options import parse_time
-from requorum.errors import INTERRUPTED, RequorumError
 from tests.suites import branches
 from tests.suites.selection import ETCD, INTEGRATION, QUICK, SOAK
 from tests.suites.shards import Shard

@@ -2,10 +2,10 @@
 
 from dataclasses import replace
 
-from requorum.evidence.bases import find_base
-from requorum.evidence.merge_plan import plan_replays
-from requorum.evidence.model import BaseFit, MergedWal, SnapshotEvidence, SnapshotTimeline, WalCopy
-from requorum.evidence.wal_timeline import list_timelines
+from requorum.survey.evidence.bases import find_base
+from requorum.survey.evidence.merge_plan import plan_replays
+from requorum.survey.evidence.model import BaseFit, MergedWal, SnapshotEvidence, SnapshotTimeline, WalCopy
+from requorum.survey.evidence.wal_timeline import list_timelines
 
 from .evidence import GONE, THREE, db, log, lost, member, peers, replay_result, sound, survey, voters
 

@@ -2,13 +2,13 @@
 
 from dataclasses import replace
 
+from requorum.base.messages.reasons import reasons_of
 from requorum.deployments.config import Hazard
 from requorum.deployments.staticpod.values import ControlPod, StaticPodDeployment
-from requorum.evidence.model import Certificate, HostEvidence, Service, Unknown
-from requorum.evidence.shutdown_record import ShutdownRecord
-from requorum.messages.reasons import reasons_of
-from requorum.proof.actions import Situation
-from requorum.proof.next_step import next_action
+from requorum.plans.guidance.actions import Situation
+from requorum.plans.guidance.next_step import next_action
+from requorum.survey.evidence.model import Certificate, HostEvidence, Service, Unknown
+from requorum.survey.evidence.shutdown_record import ShutdownRecord
 from requorum.verdict.cluster import shutdown_record
 from requorum.verdict.decide import decide
 

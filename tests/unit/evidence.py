@@ -3,7 +3,8 @@
 from collections.abc import Sequence
 from dataclasses import replace
 
-from requorum.evidence.model import (
+from requorum.base.serialization import json_upgrade
+from requorum.survey.evidence.model import (
     Binaries,
     DbEvidence,
     DbStatus,
@@ -24,7 +25,6 @@ from requorum.evidence.model import (
     Unknown,
     VoterSet,
 )
-from requorum.serialization import json_upgrade
 
 CLUSTER = 0xC0FFEE00C0FFEE00
 GONE = Unknown(code="absent", unknown="the directory does not exist")

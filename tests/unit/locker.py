@@ -8,11 +8,11 @@ import sys
 from collections.abc import Callable
 from pathlib import Path
 
-from requorum.errors import RequorumError
-from requorum.evidence import codec
+from requorum.base.errors import RequorumError
 from requorum.hosts.connection import LocalConnection
-from requorum.procedures.model import PlanMember
-from requorum.run.state import lock
+from requorum.plans.model import PlanMember
+from requorum.runs.state import lock
+from requorum.survey.evidence import codec
 
 LOCAL = LocalConnection()
 

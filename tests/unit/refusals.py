@@ -4,7 +4,7 @@ import contextlib
 
 import pytest
 
-from requorum.errors import Refused
+from requorum.base.errors import Refused
 
 
 @contextlib.contextmanager

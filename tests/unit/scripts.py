@@ -25,7 +25,7 @@ import dataclasses
 import shlex
 from dataclasses import dataclass
 
-from requorum.evidence.model import (
+from requorum.survey.evidence.model import (
     Comparison,
     DbEvidence,
     Fork,

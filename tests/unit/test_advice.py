@@ -6,13 +6,14 @@ from dataclasses import replace
 
 import pytest
 
-from requorum.errors import NoSource, RequorumError, Unreachable
-from requorum.evidence.model import LiveEvidence, MemberEvidence, Peer, Survey, Unknown
-from requorum.procedures import gates
-from requorum.procedures.recover import make_plan
-from requorum.procedures.replace import replace_plan
-from requorum.proof import quorum, same_cluster
+from requorum.base.errors import NoSource, RequorumError, Unreachable
+from requorum.plans import gates
+from requorum.plans.recover import make_plan
+from requorum.plans.replace import replace_plan
+from requorum.runs.verify import same_cluster
+from requorum.survey.evidence.model import LiveEvidence, MemberEvidence, Peer, Survey, Unknown
 from requorum.verdict import model
+from requorum.verdict.checks import quorum
 from requorum.verdict.checks.stopped_disk import reason_to_keep_disk
 from requorum.verdict.decide import decide
 from requorum.verdict.model import Verdict

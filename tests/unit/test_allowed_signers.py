@@ -2,7 +2,7 @@
 
 import pytest
 
-from requorum.backups.stores import signatures
+from requorum.features.backups.stores import signatures
 from requorum.inventory import signers
 
 

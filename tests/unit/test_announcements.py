@@ -6,9 +6,10 @@ import pytest
 
 from requorum.cli.render import power as render_power
 from requorum.etcd import versions
-from requorum.procedures import outage, shutdown
-from requorum.procedures.model import PlanHost, PowerSettings
-from requorum.procedures.recover import make_plan
+from requorum.features.power.plans import shutdown
+from requorum.plans import outage
+from requorum.plans.model import PlanHost, PowerSettings
+from requorum.plans.recover import make_plan
 from requorum.verdict.decide import decide
 
 from .clusters import KUBELET, RUNNING, cluster, host, serving, stopped

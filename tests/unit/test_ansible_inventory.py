@@ -9,7 +9,8 @@ import pytest
 from hypothesis import example, given, settings
 from hypothesis import strategies as st
 
-from requorum.errors import UsageError
+from requorum.base.errors import UsageError
+from requorum.base.user_input.input_files import Malformed
 from requorum.inventory.ansible import document as ansible_document
 from requorum.inventory.ansible import ini as ansible_ini
 from requorum.inventory.ansible import inventory as ansible
@@ -19,7 +20,6 @@ from requorum.inventory.ansible.groups import Groups
 from requorum.inventory.ansible.templates import failure, resolve
 from requorum.inventory.ansible.values import AnsibleHost, AnsibleInventory, Vaulted
 from requorum.inventory.kubespray import KubesprayHost, kubespray_hosts
-from requorum.user_input.input_files import Malformed
 
 pytestmark = pytest.mark.timeout(60)
 DATA = Path(__file__).parents[1] / "data" / "inventories"

@@ -7,8 +7,8 @@ from dataclasses import replace
 
 import pytest
 
-from requorum.evidence.leftovers import BackupJob, Leftovers, SearchedPlace
-from requorum.evidence.model import Unknown
+from requorum.survey.evidence.leftovers import BackupJob, Leftovers, SearchedPlace
+from requorum.survey.evidence.model import Unknown
 from requorum.survey.readers import backup_jobs
 from requorum.survey.readers.backup_scripts import Trace
 from requorum.verdict.decide import decide

@@ -5,7 +5,7 @@ from random import Random
 
 import pytest
 
-from requorum.evidence import backup_order
+from requorum.survey.evidence import backup_order
 
 from .backups import backup
 from .evidence import GONE, peers

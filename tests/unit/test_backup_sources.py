@@ -2,7 +2,7 @@
 
 from dataclasses import replace
 
-from requorum.evidence.model import WalCopy
+from requorum.survey.evidence.model import WalCopy
 from requorum.verdict.decide import decide
 from requorum.verdict.loss.cross_check import count_missed_writes
 

@@ -4,10 +4,10 @@ from dataclasses import replace
 
 import pytest
 
-from requorum.evidence import revision_bumps
-from requorum.evidence.leftovers import LeftoverRun, Leftovers
-from requorum.evidence.majority import max_unique_writes
-from requorum.evidence.model import Comparison, MemberValue
+from requorum.survey.evidence import revision_bumps
+from requorum.survey.evidence.leftovers import LeftoverRun, Leftovers
+from requorum.survey.evidence.majority import max_unique_writes
+from requorum.survey.evidence.model import Comparison, MemberValue
 from requorum.verdict.decide import decide
 from requorum.verdict.explain.text import loss_text
 from requorum.verdict.loss.cross_check import cross_check_source

@@ -5,8 +5,8 @@ import json
 
 import pytest
 
-from requorum.errors import RequorumError, Unreachable
-from requorum.etcdfiles.faults import EtcdFileError
+from requorum.base.errors import RequorumError, Unreachable
+from requorum.etcd.faults import EtcdFileError
 from requorum.hosts.rpc import codec
 from requorum.hosts.system import commands
 from requorum.survey.readers import causes, data_dir

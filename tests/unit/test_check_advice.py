@@ -4,9 +4,10 @@ from dataclasses import replace
 
 import pytest
 
-from requorum.evidence.model import Certificate, OffHost
-from requorum.proof import check, next_step
-from requorum.proof.actions import Situation
+from requorum.operations.health import check
+from requorum.plans.guidance import next_step
+from requorum.plans.guidance.actions import Situation
+from requorum.survey.evidence.model import Certificate, OffHost
 from requorum.verdict.checks import clocks
 from requorum.verdict.decide import decide
 from requorum.verdict.explain import renewal

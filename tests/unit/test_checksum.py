@@ -4,7 +4,7 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from requorum.etcdfiles import checksum
+from requorum.etcd import checksum
 
 
 @pytest.mark.parametrize(

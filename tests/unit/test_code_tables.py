@@ -13,8 +13,8 @@ import pytest
 import requorum
 from manual import messages
 from release import schemas
-from requorum.evidence import codes as survey_codes
-from requorum.messages import error_codes, warning_codes
+from requorum.base.messages import error_codes, warning_codes
+from requorum.survey.evidence import codes as survey_codes
 from requorum.verdict import codes as verdict_codes
 
 SOURCE = Path(requorum.__file__).parent
@@ -60,7 +60,7 @@ def _lacks_code(call):
 
 
 def test_every_reason_in_the_source_has_a_code():
-    paths = [path for path in SOURCE.rglob("*.py") if path != SOURCE / "messages/reasons.py"]
+    paths = [path for path in SOURCE.rglob("*.py") if path != SOURCE / "base/messages/reasons.py"]
     assert len(paths) > 100
     assert [
         f"{path.relative_to(SOURCE)}:{line}" for path in paths for line in lines_without_code(path.read_text())
@@ -104,15 +104,15 @@ def test_every_code_has_a_meaning(literal, table):
 def test_mypy_rejects_a_code_that_the_table_lacks(tmp_path):
     root = Path(__file__).parents[2]
     program = (
-        "from requorum.messages.code_tables import codes_of\n"
+        "from requorum.base.messages.code_tables import codes_of\n"
         "TABLE = {'known': 'A meaning.'}\n"
         "Code = codes_of(TABLE, '')\n"
         "good: list[Code] = ['known', '']\n"
         "bad: Code = 'unknown'\n"
     )
     (tmp_path / "requorum").mkdir()
-    (tmp_path / "requorum/messages").mkdir()
-    shutil.copy(root / "src/requorum/messages/code_tables.py", tmp_path / "requorum/messages")
+    (tmp_path / "requorum/base/messages").mkdir()
+    shutil.copy(root / "src/requorum/base/messages/code_tables.py", tmp_path / "requorum/base/messages")
     (tmp_path / "mypy.ini").write_text(f"[mypy]\nplugins = {root}/release/mypy_plugin.py\n")
     argv = [sys.executable, "-m", "mypy", "-c", program]
     output = subprocess.run(argv, cwd=tmp_path, capture_output=True, text=True, check=False).stdout

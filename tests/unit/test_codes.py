@@ -10,7 +10,9 @@ from requorum.deployments.config import Hazard, Setting
 from requorum.deployments.staticpod.values import CgroupMismatch, Daemon, KubeletEvidence
 from requorum.deployments.systemd.values import SystemdDeployment
 from requorum.deployments.values import MANUAL_FENCE_PREFIX
-from requorum.evidence.leftovers import (
+from requorum.hosts.system.ending import Ending, Probe
+from requorum.hosts.system.hidden_data import HidingMount
+from requorum.survey.evidence.leftovers import (
     DisplacedFile,
     LeftoverDir,
     LeftoverFile,
@@ -19,7 +21,7 @@ from requorum.evidence.leftovers import (
     ServerLogMarks,
     UnreadPath,
 )
-from requorum.evidence.model import (
+from requorum.survey.evidence.model import (
     SHORT_END,
     Certificate,
     Comparison,
@@ -34,11 +36,11 @@ from requorum.evidence.model import (
     WalAlignment,
     WalSlice,
 )
-from requorum.evidence.node import FaultKind, NodeFacts, NodeFault
-from requorum.evidence.packing import Packing
-from requorum.evidence.salvage import SalvageSummary
-from requorum.evidence.shutdown_record import ShutdownRecord
-from requorum.evidence.stores import (
+from requorum.survey.evidence.node import FaultKind, NodeFacts, NodeFault
+from requorum.survey.evidence.packing import Packing
+from requorum.survey.evidence.salvage import SalvageSummary
+from requorum.survey.evidence.shutdown_record import ShutdownRecord
+from requorum.survey.evidence.stores import (
     ArchivedWal,
     BackupElsewhere,
     MissedBackup,
@@ -46,8 +48,6 @@ from requorum.evidence.stores import (
     StoreEvidence,
     StoreProblem,
 )
-from requorum.hosts.system.ending import Ending, Probe
-from requorum.hosts.system.hidden_data import HidingMount
 from requorum.verdict import codes
 from requorum.verdict.checks import node
 from requorum.verdict.cluster import shutdown_record

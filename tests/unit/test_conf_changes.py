@@ -4,7 +4,7 @@ import json
 
 import pytest
 
-from requorum.etcdfiles.messages import ADD_LEARNER_NODE, ADD_NODE, REMOVE_NODE, UPDATE_NODE, ConfChange
+from requorum.etcd.messages import ADD_LEARNER_NODE, ADD_NODE, REMOVE_NODE, UPDATE_NODE, ConfChange
 from requorum.survey.readers.conf_changes import Configuration
 
 

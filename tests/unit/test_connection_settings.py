@@ -4,8 +4,8 @@ from pathlib import Path
 
 import pytest
 
+from requorum.base.errors import UsageError
 from requorum.deployments.systemd.values import UnitSpec
-from requorum.errors import UsageError
 from requorum.hosts.ssh.address import Address
 from requorum.inventory.find import open_inventory
 from requorum.inventory.inventory import Inventory

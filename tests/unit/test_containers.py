@@ -10,12 +10,12 @@ from typing import Any
 
 import pytest
 
+from requorum.base.errors import RequorumError
 from requorum.deployments.container import discovery, driver, manual_commands, options, restarts
 from requorum.deployments.container.values import ContainerDeployment
 from requorum.deployments.systemd import unitsettings
-from requorum.errors import RequorumError
-from requorum.etcd import binaries
 from requorum.hosts.connection import LocalConnection
+from requorum.hosts.etcd_programs import binaries
 from requorum.hosts.system import systemd
 
 IMAGE = "quay.io/coreos/etcd:v3.5.30"

@@ -2,7 +2,7 @@
 
 from pathlib import Path
 
-from requorum.rehearsal.wreck import content_hash
+from requorum.features.rehearsal.wreck import content_hash
 
 SIZE = 1 << 20
 

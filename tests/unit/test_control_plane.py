@@ -4,12 +4,12 @@ import shlex
 
 import pytest
 
+from requorum.base.serialization import decoding
 from requorum.deployments import key_paths
 from requorum.deployments.controlplane import programs, readiness, scripts
 from requorum.deployments.controlplane.programs import API_SERVER, Launch, State
-from requorum.evidence.model import Service
 from requorum.hosts.connection import LocalConnection
-from requorum.serialization import decoding
+from requorum.survey.evidence.model import Service
 
 
 @pytest.mark.parametrize(

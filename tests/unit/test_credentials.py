@@ -7,10 +7,10 @@ from random import Random
 
 import pytest
 
+from requorum.base.errors import UsageError
 from requorum.cli.terminal import current_call
-from requorum.errors import UsageError
-from requorum.etcdfiles.mvcc import users
-from requorum.etcdfiles.protowire import WireError
+from requorum.etcd.mvcc import users
+from requorum.etcd.protowire import WireError
 from requorum.operations.credentials import EtcdAuth, read_password, resolve
 
 

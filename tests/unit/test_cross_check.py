@@ -4,7 +4,7 @@ import dataclasses
 
 import pytest
 
-from requorum.evidence.model import (
+from requorum.survey.evidence.model import (
     NO_COMPARABLE_RECORDS,
     Comparison,
     Fork,

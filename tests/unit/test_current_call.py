@@ -2,8 +2,8 @@
 
 import pytest
 
+from requorum.base.messages.suggestion import suggest
 from requorum.cli.terminal import current_call
-from requorum.messages.suggestion import suggest
 
 EVENTS = ["-i", "my hosts.yaml", "--cluster", "events", "-K"]
 KEYED = ["-i", "a", "--identity", "k", "--store", "/s", "--snapshot", "b"]

@@ -5,7 +5,7 @@ from typing import Literal
 
 import pytest
 
-from requorum.evidence.model import (
+from requorum.survey.evidence.model import (
     Comparison,
     DbEvidence,
     LogEvidence,

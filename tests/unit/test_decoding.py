@@ -7,7 +7,7 @@ import pytest
 
 RACE = """
 import dataclasses, sys, time
-from requorum.serialization.decoding import from_builtins, from_json
+from requorum.base.serialization.decoding import from_builtins, from_json
 from requorum.hosts.parallel import parallel_map
 
 @dataclasses.dataclass

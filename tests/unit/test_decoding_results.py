@@ -17,9 +17,9 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 import requorum
-from requorum.evidence.model import IndexRange, Unknown
+from requorum.base.serialization import decoding
 from requorum.hosts.rpc import bundle, codec, validation
-from requorum.serialization import decoding
+from requorum.survey.evidence.model import IndexRange, Unknown
 
 SCALARS = {
     str: "not UTF-8: \udcff",

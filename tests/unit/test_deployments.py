@@ -21,9 +21,9 @@ from requorum.deployments.values import SPEC_TYPES, AnySpec, Deployment, Deploym
 from requorum.deployments.workload.values import WorkloadDeployment, WorkloadSpec
 from requorum.hosts.connection import LocalConnection
 from requorum.hosts.workload_target import Target
-from requorum.procedures.model import target_of
-from requorum.run.engine import registry as step_kinds
-from requorum.run.engine import runbook
+from requorum.plans.model import target_of
+from requorum.runs.engine import registry as step_kinds
+from requorum.runs.engine import runbook
 
 from .test_plan import rebuild
 
@@ -103,8 +103,8 @@ def test_general_code_does_not_look_for_pods_and_containers() -> None:
         if path.relative_to(SOURCE).parts[0] not in (DEPLOYMENTS_PACKAGE, "hosts", "inventory")
         and re.search(r"(address|\))\.workload\b|\.has_workloads|HelperConnection", path.read_text())
     }
-    pass_it_on = {"evidence/advice.py", "evidence/model.py", "operations/hosts.py"}
-    serve_only_them = {"operations/backup/schedule/cron_job.py", "run/steps/hand_back.py"}
+    pass_it_on = {"survey/evidence/advice.py", "survey/evidence/model.py", "operations/hosts.py"}
+    serve_only_them = {"features/backups/commands/schedule/cron_job.py", "runs/steps/hand_back.py"}
     assert found == pass_it_on | serve_only_them
 
 

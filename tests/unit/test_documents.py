@@ -9,9 +9,9 @@ import pytest
 
 from manual import commands, disasters, errors, messages, pages, site
 from requorum import __version__, operations
+from requorum.base.errors import exit_codes
 from requorum.cli.registry import COMMANDS
-from requorum.errors import exit_codes
-from requorum.run.support import disk_probe
+from requorum.runs.support import disk_probe
 from requorum.verdict.model import UNDECIDED
 from requorum.verdict.rules import RULES
 from tests import suggested

@@ -2,7 +2,7 @@
 
 import json
 
-from requorum.etcdfiles.messages import ADD_LEARNER_NODE, ADD_NODE, ConfChange
+from requorum.etcd.messages import ADD_LEARNER_NODE, ADD_NODE, ConfChange
 from requorum.survey.readers.conf_changes import Configuration
 
 

@@ -7,12 +7,12 @@ from dataclasses import replace
 
 import pytest
 
-from requorum.errors import RequorumError
+from requorum.base.errors import RequorumError
+from requorum.features.power.steps import drain
 from requorum.hosts.connection import Connections, LocalConnection
-from requorum.kubernetes.kubectl import Kubectl
-from requorum.run.state.journal import Journal
-from requorum.run.steps.power import drain
-from requorum.run.support.context import Context
+from requorum.runs.kubernetes.kubectl import Kubectl
+from requorum.runs.state.journal import Journal
+from requorum.runs.support.context import Context
 
 from .test_plan import rebuild
 

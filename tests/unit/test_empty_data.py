@@ -4,8 +4,8 @@ from dataclasses import replace
 
 import pytest
 
-from requorum.evidence.leftovers import DB, DisplacedFile, LeftoverDir, LeftoverFile, Leftovers, ServerLogMarks
-from requorum.evidence.model import ControlPod, HostEvidence
+from requorum.survey.evidence.leftovers import DB, DisplacedFile, LeftoverDir, LeftoverFile, Leftovers, ServerLogMarks
+from requorum.survey.evidence.model import ControlPod, HostEvidence
 from requorum.survey.readers import server_log
 from requorum.verdict import model
 from requorum.verdict.decide import decide

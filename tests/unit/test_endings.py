@@ -13,7 +13,7 @@ from requorum.deployments.process.values import ProcessDeployment
 from requorum.deployments.staticpod import cgroups, probe_faults
 from requorum.deployments.staticpod.values import CgroupMismatch, Daemon, KubeletEvidence, StaticPodDeployment
 from requorum.deployments.systemd.values import SystemdDeployment
-from requorum.etcdfiles import server_messages
+from requorum.etcd import server_messages
 from requorum.hosts.connection import LocalConnection
 from requorum.hosts.system import commands, container_endings, ending_logs, pod_endings, unit_endings
 from requorum.hosts.system.ending import Ending, Probe

@@ -9,16 +9,16 @@ import msgspec
 import pytest
 
 import requorum
+from requorum.base.errors import Refused
+from requorum.base.messages.hint import Hint, join_hints
+from requorum.base.messages.suggestion import on_host, suggest
 from requorum.cli import log
 from requorum.cli.terminal import current_call, failures
 from requorum.deployments.advice import for_target
 from requorum.deployments.config import Hazard
-from requorum.errors import Refused
 from requorum.hosts.workload_target import Target
-from requorum.messages.hint import Hint, join_hints
-from requorum.messages.suggestion import on_host, suggest
-from requorum.procedures import gates
-from requorum.run.state import lock
+from requorum.plans import gates
+from requorum.runs.state import lock
 from requorum.verdict.decide import decide
 from requorum.verdict.model import Finding, Verdict
 
@@ -36,16 +36,16 @@ DANGEROUS = re.compile(
 EXEMPT = {
     ("deployments/controlplane/pods.py", "`crictl stop"),  # names a tool, without arguments
     ("hosts/system/flock.py", "`kill"),  # ends requorum's own process
-    ("fleet/tasks/recover.py", "`requorum cleanup"),  # follows a success
-    ("run/support/context.py", "`kill"),  # sends SIGCONT
+    ("features/fleet/tasks/recover.py", "`requorum cleanup"),  # follows a success
+    ("runs/support/context.py", "`kill"),  # sends SIGCONT
     # These are the texts of findings, warnings and reports.
     ("cli/render/power.py", "`requorum shutdown"),
     ("cli/render/power.py", "`requorum startup"),
-    ("run/steps/common/verify.py", "`requorum fence"),
-    ("run/steps/common/verify.py", "`requorum recover"),
-    ("proof/health.py", "`requorum member"),
+    ("runs/steps/common/verify.py", "`requorum fence"),
+    ("runs/steps/common/verify.py", "`requorum recover"),
+    ("operations/health/health.py", "`requorum member"),
     ("verdict/cluster/shutdown_record.py", "`requorum startup"),
-    ("proof/health.py", "requorum('member"),
+    ("operations/health/health.py", "requorum('member"),
 }
 
 

@@ -5,7 +5,7 @@ from dataclasses import replace
 import pytest
 
 from requorum.etcd.versions import KNOWN_BUGS, can_bump, fixed_in, minor_bugs, serious_bugs
-from requorum.proof import check
+from requorum.operations.health import check
 from requorum.verdict.decide import decide
 
 from .evidence import alive, sound, survey

@@ -4,9 +4,9 @@ import json
 
 import pytest
 
+from requorum.base.errors import RequorumError
 from requorum.deployments.container import engines, fences
 from requorum.deployments.existing import configuration, discovery, entrypoint
-from requorum.errors import RequorumError
 from requorum.hosts.connection import LocalConnection
 
 HOST = LocalConnection()

@@ -5,13 +5,13 @@ from types import SimpleNamespace
 
 import pytest
 
+from requorum.base.errors import RequorumError, Unreachable
 from requorum.deployments.container import restarts
 from requorum.deployments.controlplane import pods
-from requorum.errors import RequorumError, Unreachable
+from requorum.features.power.plans import shutdown
 from requorum.hosts import machine
 from requorum.hosts.system import commands, processes
-from requorum.procedures import shutdown
-from requorum.run.support import live_guard
+from requorum.runs.support import live_guard
 from requorum.survey.member import tls
 
 

@@ -5,9 +5,9 @@ from random import Random
 
 import pytest
 
+from requorum.base.shell import final_command
+from requorum.base.shell.words import Opaque
 from requorum.deployments import command
-from requorum.shell import final_command
-from requorum.shell.words import Opaque
 
 PREAMBLES = [
     "set -e; ",

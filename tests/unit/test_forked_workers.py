@@ -13,13 +13,13 @@ from pathlib import Path
 
 import pytest
 
-from requorum.etcdfiles import workers
+from requorum.etcd import workers
 
 pytestmark = pytest.mark.timeout(60)
 
 PARENT = """
 import fcntl, os, sys, time
-from requorum.etcdfiles import workers
+from requorum.etcd import workers
 lock = os.open(sys.argv[1], os.O_RDWR)
 fcntl.flock(lock, fcntl.LOCK_EX)
 def task():

@@ -2,8 +2,8 @@
 
 import pytest
 
-from requorum.datafiles import formats
-from requorum.etcdfiles.mvcc import emptydb
+from requorum.etcd.mvcc import emptydb
+from requorum.survey.datafiles import formats
 
 
 @pytest.mark.parametrize(("kind", "start"), [("zstd", b"\x28\xb5\x2f\xfd"), ("gzip", b"\x1f\x8b\x08")])

@@ -6,10 +6,10 @@ from pathlib import Path
 
 import pytest
 
-from requorum.errors import UsageError
+from requorum.base.errors import UsageError
 from requorum.hosts.connection import LocalConnection
 from requorum.operations.support import records
-from requorum.run.state import journal, lock, takeover
+from requorum.runs.state import journal, lock, takeover
 
 SAVED = Path(__file__).parents[1] / "data" / "saved"
 

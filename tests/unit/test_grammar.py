@@ -1,6 +1,6 @@
 """Counts and lists in messages."""
 
-from requorum.messages.phrases import format_count, join_names
+from requorum.base.messages.phrases import format_count, join_names
 
 
 def test_only_one_takes_the_singular():

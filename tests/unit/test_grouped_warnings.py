@@ -2,8 +2,8 @@
 
 import pytest
 
-from requorum.messages.long_lists import group_subjects, grouped_fixes, grouped_warnings
-from requorum.messages.reasons import Reason
+from requorum.base.messages.long_lists import group_subjects, grouped_fixes, grouped_warnings
+from requorum.base.messages.reasons import Reason
 
 
 def test_equal_findings_are_merged_in_order() -> None:

@@ -8,6 +8,7 @@ from pathlib import Path
 
 import pytest
 
+from requorum.base.errors import Refused
 from requorum.deployments import hazards, manifest, settings
 from requorum.deployments.config import Hazard, MemberConfig, Setting
 from requorum.deployments.process import driver as process
@@ -15,10 +16,9 @@ from requorum.deployments.process.values import ProcessDeployment
 from requorum.deployments.staticpod import driver as staticpod
 from requorum.deployments.staticpod.values import StaticPodDeployment
 from requorum.deployments.systemd.values import SystemdDeployment
-from requorum.errors import Refused
-from requorum.evidence.model import Binaries, DiskLayout, MemberEvidence, Survey
 from requorum.hosts.connection import LocalConnection
-from requorum.procedures.recover import make_plan
+from requorum.plans.recover import make_plan
+from requorum.survey.evidence.model import Binaries, DiskLayout, MemberEvidence, Survey
 from requorum.verdict import model
 from requorum.verdict.decide import decide
 

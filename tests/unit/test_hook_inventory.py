@@ -5,11 +5,11 @@ import json
 import click
 import pytest
 
+from requorum.base.errors import UsageError
 from requorum.cli.registry import cli
-from requorum.errors import UsageError
 from requorum.inventory import find, hooks
 from requorum.inventory.hooks import Hook
-from requorum.run.hooks import preparation
+from requorum.runs.hooks import preparation
 
 NATIVE = """schema: requorum/Inventory/v1
 cluster: prod

@@ -6,14 +6,14 @@ from dataclasses import replace
 
 import pytest
 
-from requorum.evidence.model import ControlPod
+from requorum.base.messages.reasons import Reason, with_warnings
 from requorum.hosts.connection import Connections
 from requorum.hosts.ssh.address import HERE
-from requorum.messages.reasons import Reason, with_warnings
-from requorum.procedures.model import PlanHook, PlanHost
-from requorum.run.engine import runbook
-from requorum.run.hooks import preparation
-from requorum.run.state.journal import Journal
+from requorum.plans.model import PlanHook, PlanHost
+from requorum.runs.engine import runbook
+from requorum.runs.hooks import preparation
+from requorum.runs.state.journal import Journal
+from requorum.survey.evidence.model import ControlPod
 
 from .test_plan_regressions import REBUILD
 

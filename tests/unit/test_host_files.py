@@ -7,6 +7,7 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
+from requorum.base.errors import RequorumError
 from requorum.deployments import configfile, envfile, hostfile, kubelet, manifest, settings
 from requorum.deployments.container import options
 from requorum.deployments.goyaml import document
@@ -16,7 +17,6 @@ from requorum.deployments.staticpod import driver as staticpod
 from requorum.deployments.staticpod.values import StaticPodDeployment
 from requorum.deployments.systemd import unitsettings
 from requorum.deployments.systemd.values import SystemdDeployment
-from requorum.errors import RequorumError
 from requorum.hosts.connection import LocalConnection
 from requorum.hosts.system import etcd_cmdline, pod_logs
 from tests.fixtures import hostfiles

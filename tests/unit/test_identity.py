@@ -4,10 +4,10 @@ import dataclasses
 
 import pytest
 
-from requorum.errors import Refused
-from requorum.evidence.leftovers import LeftoverDir, Leftovers
-from requorum.evidence.model import LogEvidence, MemberConfig, MemberEvidence, Unknown
-from requorum.procedures.recover import make_plan
+from requorum.base.errors import Refused
+from requorum.plans.recover import make_plan
+from requorum.survey.evidence.leftovers import LeftoverDir, Leftovers
+from requorum.survey.evidence.model import LogEvidence, MemberConfig, MemberEvidence, Unknown
 from requorum.verdict import model
 from requorum.verdict.cluster.identity import identify_members
 from requorum.verdict.decide import decide

@@ -5,8 +5,8 @@ from dataclasses import replace
 import pytest
 
 from requorum.etcd import versions
-from requorum.evidence.model import MergedWal, SnapshotTimeline, WalSlice
-from requorum.procedures.recover import make_plan
+from requorum.plans.recover import make_plan
+from requorum.survey.evidence.model import MergedWal, SnapshotTimeline, WalSlice
 from requorum.verdict import model
 from requorum.verdict.decide import decide
 

@@ -7,9 +7,9 @@ from pathlib import Path
 import pytest
 
 from lab.benchmarks import inventory_benchmark
+from requorum.base.user_input.input_files import LimitError
 from requorum.inventory import find, limits
 from requorum.operations import plan, survey
-from requorum.user_input.input_files import LimitError
 from tests.inventories import SCHEMA, refusal, without_ansible, write  # noqa: F401
 
 pytestmark = pytest.mark.timeout(120)

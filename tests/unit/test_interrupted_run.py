@@ -6,14 +6,14 @@ import pytest
 
 from requorum.cli.render.progress import TextProgress
 from requorum.cli.render.status import print_status
-from requorum.evidence.model import Service
 from requorum.operations.support.blockers import Blockers
-from requorum.procedures.model import PlanHost
+from requorum.plans.model import PlanHost
 from requorum.reports.runs import FenceRow
 from requorum.reports.status import Item, Status
-from requorum.run.engine import hints, rollback_preview
-from requorum.run.state.journal import FINISHED, ROLLING_BACK
-from requorum.run.state.traces import Lock, RunStatus
+from requorum.runs.engine import hints, rollback_preview
+from requorum.runs.state.journal import FINISHED, ROLLING_BACK
+from requorum.runs.state.traces import Lock, RunStatus
+from requorum.survey.evidence.model import Service
 
 from . import evidence
 from .test_plan import rebuild

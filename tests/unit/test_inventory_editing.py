@@ -6,10 +6,10 @@ import os
 import pytest
 import yaml
 
-from requorum.errors import UsageError
+from requorum.base.errors import UsageError
+from requorum.features.backups.commands.setup import settings
+from requorum.features.backups.commands.setup.options import SetupOptions
 from requorum.inventory import editing
-from requorum.operations.backup.setup import settings
-from requorum.operations.backup.setup.options import SetupOptions
 from requorum.operations.hosts import HostSelection
 
 ADDED = {"stores": ["s3://b/x y", {"url": "/c", "keep": "all"}], "every": "6h", "archive": {"every": "1m"}}

@@ -2,7 +2,7 @@
 
 import pytest
 
-from requorum.errors import UsageError
+from requorum.base.errors import UsageError
 from requorum.inventory.find import open_inventory
 
 

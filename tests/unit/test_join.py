@@ -5,13 +5,13 @@ from dataclasses import replace
 
 import pytest
 
-from requorum.errors import Refused
-from requorum.evidence.kubeadm import Setup
-from requorum.evidence.model import Peer
+from requorum.base.errors import Refused
 from requorum.hosts.system import kubeadm_files
-from requorum.procedures import join
-from requorum.procedures.join import JoinPlan, KubernetesNode, Secrets
-from requorum.procedures.rejoin import rejoin_for
+from requorum.plans import join
+from requorum.plans.join import JoinPlan, KubernetesNode, Secrets
+from requorum.plans.rejoin import rejoin_for
+from requorum.survey.evidence.kubeadm import Setup
+from requorum.survey.evidence.model import Peer
 
 from .clusters import POD, cluster, stopped
 from .evidence import peers, url

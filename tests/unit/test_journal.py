@@ -10,21 +10,21 @@ from typing import Any
 import msgspec
 import pytest
 
-from requorum.errors import RequorumError, StoppedMidway, UsageError
-from requorum.etcd.binaries import Binaries
+from requorum.base.errors import RequorumError, StoppedMidway, UsageError
+from requorum.base.messages.reasons import Reason, with_warnings
 from requorum.hosts.connection import Connections
+from requorum.hosts.etcd_programs.binaries import Binaries
 from requorum.hosts.ssh.address import HERE
 from requorum.hosts.system import append_only
-from requorum.messages.reasons import Reason, with_warnings
-from requorum.procedures import effective_plan
-from requorum.procedures.model import Plan, Step
-from requorum.procedures.recover import make_plan
-from requorum.run.engine import execute, runbook
-from requorum.run.state import journal, lock
-from requorum.run.state.journal import BEGIN, DONE, FAILED, FINISHED, ROLLED_BACK, ROLLING_BACK, UNDONE, Journal
-from requorum.run.steps.restore import build_snapshot
-from requorum.run.steps.restore.build_snapshot import BuiltSource
-from requorum.run.support.context import Context
+from requorum.plans import effective_plan
+from requorum.plans.model import Plan, Step
+from requorum.plans.recover import make_plan
+from requorum.runs.engine import execute, runbook
+from requorum.runs.state import journal, lock
+from requorum.runs.state.journal import BEGIN, DONE, FAILED, FINISHED, ROLLED_BACK, ROLLING_BACK, UNDONE, Journal
+from requorum.runs.steps.restore import build_snapshot
+from requorum.runs.steps.restore.build_snapshot import BuiltSource
+from requorum.runs.support.context import Context
 from requorum.verdict.decide import decide
 from requorum.verdict.model import Loss
 

@@ -4,7 +4,7 @@ from typing import Any
 
 import pytest
 
-from requorum.run.state.journal import trusted_lines
+from requorum.runs.state.journal import trusted_lines
 
 
 def line(event: str, step: str = "", member: str = "", at: str = "1", **fields: Any) -> dict[str, Any]:

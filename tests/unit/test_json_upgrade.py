@@ -8,18 +8,18 @@ from pathlib import Path
 import msgspec
 import pytest
 
-from requorum.errors import RequorumError
-from requorum.evidence import codec
-from requorum.evidence.model import Survey, Unknown
-from requorum.messages.reasons import Reason, add_warnings
+from requorum.base.errors import RequorumError
+from requorum.base.messages.reasons import Reason, add_warnings
 from requorum.operations import plan as plans
 from requorum.operations import survey as surveys
-from requorum.procedures import effective_plan, gates
-from requorum.procedures.model import Plan
-from requorum.procedures.recover import make_plan
-from requorum.procedures.regressions import find_regressions
-from requorum.proof.prove import Proof
-from requorum.run.state import journal
+from requorum.plans import effective_plan, gates
+from requorum.plans.model import Plan
+from requorum.plans.recover import make_plan
+from requorum.plans.regressions import find_regressions
+from requorum.runs.state import journal
+from requorum.runs.verify.prove import Proof
+from requorum.survey.evidence import codec
+from requorum.survey.evidence.model import Survey, Unknown
 from requorum.verdict.decide import decide
 
 SAVED = Path(__file__).parents[1] / "data" / "saved"

@@ -10,8 +10,8 @@ from requorum.deployments.staticpod import driver
 from requorum.deployments.staticpod.values import StaticPodDeployment
 from requorum.hosts.connection import LocalConnection
 from requorum.hosts.system import commands
-from requorum.procedures.model import PlanHost
-from requorum.run.steps.common import start_services
+from requorum.plans.model import PlanHost
+from requorum.runs.steps.common import start_services
 
 from .stand_in_host import StandInHost
 

@@ -2,8 +2,8 @@
 
 from typing import get_args
 
-from requorum.messages import display_names
-from requorum.proof.readiness import CheckName
+from requorum.base.messages import display_names
+from requorum.operations.health.readiness import CheckName
 
 
 def test_every_labeled_readiness_check_exists() -> None:

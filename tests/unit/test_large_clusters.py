@@ -11,18 +11,18 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from lab.datasets import nodeobjects
+from requorum.base.messages.reasons import Reason, with_warnings
 from requorum.cli.render import power as render_power
+from requorum.features.power.plans import shutdown
+from requorum.features.power.steps import uncordon
 from requorum.hosts.ssh import client, logins
 from requorum.hosts.ssh.address import Address
 from requorum.hosts.sweep import sweep
-from requorum.kubernetes import calls
-from requorum.kubernetes.objects import Object, fields_of
-from requorum.messages.reasons import Reason, with_warnings
-from requorum.procedures import shutdown
-from requorum.procedures.model import PlanHost
+from requorum.plans.model import PlanHost
 from requorum.reports.power import Shutdown
-from requorum.run.state import journal
-from requorum.run.steps.power import uncordon
+from requorum.runs.kubernetes import calls
+from requorum.runs.kubernetes.objects import Object, fields_of
+from requorum.runs.state import journal
 
 from .clusters import cluster
 from .test_shutdown_plan import RECORD, SERVING, plan_for

@@ -6,11 +6,19 @@ from dataclasses import replace
 
 import pytest
 
-from requorum.errors import Refused
-from requorum.etcdfiles import datadir
-from requorum.evidence import codec
-from requorum.evidence.leftovers import DisplacedFile, LeftoverDir, LeftoverFile, LeftoverRun, Leftovers, UnreadPath
-from requorum.evidence.model import (
+from requorum.base.errors import Refused
+from requorum.etcd import datadir
+from requorum.plans.replace import replace_plan
+from requorum.survey.evidence import codec
+from requorum.survey.evidence.leftovers import (
+    DisplacedFile,
+    LeftoverDir,
+    LeftoverFile,
+    LeftoverRun,
+    Leftovers,
+    UnreadPath,
+)
+from requorum.survey.evidence.model import (
     NO_COMPARABLE_RECORDS,
     Comparison,
     Fork,
@@ -20,7 +28,6 @@ from requorum.evidence.model import (
     Survey,
     Unknown,
 )
-from requorum.procedures.replace import replace_plan
 from requorum.survey.readers import leftovers as leftovers_reader
 from requorum.verdict import model
 from requorum.verdict.checks import leftovers

@@ -2,8 +2,8 @@
 
 import pytest
 
-from requorum.errors import RequorumError
-from requorum.rehearsal import debian, local_etcd
+from requorum.base.errors import RequorumError
+from requorum.features.rehearsal import debian, local_etcd
 
 
 def install(directory, version="3.5.16", names=local_etcd.BINARIES):

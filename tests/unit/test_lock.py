@@ -13,10 +13,10 @@ from typing import Any
 import msgspec
 import pytest
 
-from requorum.errors import Locked, RequorumError
+from requorum.base.errors import Locked, RequorumError
 from requorum.hosts.connection import LocalConnection
-from requorum.procedures.model import PlanMember
-from requorum.run.state import lock
+from requorum.plans.model import PlanMember
+from requorum.runs.state import lock
 from tests import forked
 
 from .evidence import TOOLS, config, disk_layout

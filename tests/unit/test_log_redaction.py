@@ -2,7 +2,7 @@
 
 import json
 
-from requorum.kubernetes.redaction import redact_requests
+from requorum.runs.kubernetes.redaction import redact_requests
 
 SLOW = (
     '{"level":"warn","msg":"apply request took too long","took":"1.2s","prefix":"read-only range ",'

@@ -6,7 +6,7 @@ from pathlib import Path
 
 import pytest
 
-from requorum.evidence.bases import list_bases
+from requorum.survey.evidence.bases import list_bases
 from requorum.verdict.codes import Reason
 from requorum.verdict.model import Loss
 from requorum.verdict.recovery import candidates, loss_rules

@@ -7,14 +7,14 @@ from dataclasses import replace
 
 import pytest
 
+from requorum.base.errors import Refused
 from requorum.deployments.staticpod.values import StaticPodDeployment
-from requorum.errors import Refused
 from requorum.hosts.connection import Connections
 from requorum.hosts.ssh.address import HERE
-from requorum.procedures.replace import replace_plan
-from requorum.run.state import journal
-from requorum.run.steps.replace import remove_member
-from requorum.run.support.context import Context
+from requorum.plans.replace import replace_plan
+from requorum.runs.state import journal
+from requorum.runs.steps.replace import remove_member
+from requorum.runs.support.context import Context
 from requorum.verdict.decide import decide
 
 from .evidence import TOOLS, alive, peers, sound, survey

@@ -10,11 +10,11 @@ from hypothesis import given
 from hypothesis import strategies as st
 from ruamel.yaml import YAML
 
+from requorum.base.errors import RequorumError
 from requorum.deployments import manifest, settings
 from requorum.deployments.podvariables import Node
 from requorum.deployments.staticpod import driver as staticpod
 from requorum.deployments.staticpod.values import StaticPodDeployment
-from requorum.errors import RequorumError
 from requorum.hosts.connection import LocalConnection
 
 PATH = "/etc/kubernetes/manifests/etcd.yaml"

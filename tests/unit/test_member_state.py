@@ -5,10 +5,10 @@ from dataclasses import replace
 
 import pytest
 
-from requorum.evidence.codes import UNKNOWN
-from requorum.evidence.member_state import state_of
-from requorum.evidence.model import Unknown
-from requorum.proof import quorum
+from requorum.survey.evidence.codes import UNKNOWN
+from requorum.survey.evidence.member_state import state_of
+from requorum.survey.evidence.model import Unknown
+from requorum.verdict.checks import quorum
 from requorum.verdict.decide import decide
 
 from .clusters import action_for

@@ -4,9 +4,11 @@ from dataclasses import replace
 
 import pytest
 
-from requorum.evidence.majority import find_outvoted
-from requorum.evidence.merge_plan import MergePlan, plan_merges
-from requorum.evidence.model import (
+from requorum.hosts.connection import LocalConnection
+from requorum.survey.compare.dbs import compare_all
+from requorum.survey.evidence.majority import find_outvoted
+from requorum.survey.evidence.merge_plan import MergePlan, plan_merges
+from requorum.survey.evidence.model import (
     Comparison,
     DbEvidence,
     Fork,
@@ -18,8 +20,6 @@ from requorum.evidence.model import (
     WalAlignment,
     WalSlice,
 )
-from requorum.hosts.connection import LocalConnection
-from requorum.survey.compare.dbs import compare_all
 from requorum.verdict.decide import decide
 from requorum.verdict.loss.quorum_proof import start_loss
 from tests.unit import evidence

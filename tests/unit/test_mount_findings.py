@@ -5,14 +5,14 @@ from dataclasses import asdict, replace
 
 import pytest
 
+from requorum.base.errors import Refused
 from requorum.deployments.systemd.values import SystemdDeployment
-from requorum.errors import Refused
-from requorum.evidence import codec
-from requorum.evidence.leftovers import Leftovers
-from requorum.evidence.model import SnapshotEvidence, Survey, Unknown
 from requorum.hosts.system.hidden_data import HidingMount, MissingMount
-from requorum.procedures import gates
-from requorum.procedures.replace import replace_plan
+from requorum.plans import gates
+from requorum.plans.replace import replace_plan
+from requorum.survey.evidence import codec
+from requorum.survey.evidence.leftovers import Leftovers
+from requorum.survey.evidence.model import SnapshotEvidence, Survey, Unknown
 from requorum.verdict import model
 from requorum.verdict.decide import decide
 

@@ -5,8 +5,8 @@ from dataclasses import replace
 import pytest
 
 from requorum.deployments import name_resolution
-from requorum.evidence.model import Peer
 from requorum.hosts.connection import LocalConnection
+from requorum.survey.evidence.model import Peer
 from requorum.survey.member import peer_urls
 
 from .evidence import config, db, log, lost, member, sound

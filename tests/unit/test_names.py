@@ -4,13 +4,13 @@ from dataclasses import replace
 
 import pytest
 
-from requorum.errors import RequorumError, UsageError
-from requorum.evidence.model import Address, OffHost
-from requorum.procedures import names
-from requorum.procedures.recover import make_plan
-from requorum.procedures.replace import replace_plan
-from requorum.procedures.skip_host import skip_hosts
-from requorum.run.steps.common import resurvey
+from requorum.base.errors import RequorumError, UsageError
+from requorum.plans import names
+from requorum.plans.recover import make_plan
+from requorum.plans.replace import replace_plan
+from requorum.plans.skip_host import skip_hosts
+from requorum.runs.steps.common import resurvey
+from requorum.survey.evidence.model import Address, OffHost
 from requorum.verdict.decide import decide
 
 from .clusters import cluster, damaged, host, serving, steps, stopped, unreachable, warnings

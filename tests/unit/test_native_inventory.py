@@ -9,11 +9,11 @@ from hypothesis import given, settings
 from hypothesis import strategies as st
 from ruamel.yaml import YAML, YAMLError
 
-from requorum.errors import UsageError
+from requorum.base.errors import UsageError
+from requorum.base.serialization import yaml_writer
+from requorum.base.user_input.input_files import Malformed
 from requorum.inventory import find, inventory, yaml_tree
 from requorum.inventory.fields import Field
-from requorum.serialization import yaml_writer
-from requorum.user_input.input_files import Malformed
 from tests.inventories import SCHEMA, refusal, without_ansible, write  # noqa: F401
 from tests.limits import examples
 

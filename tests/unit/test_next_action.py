@@ -4,12 +4,12 @@ from dataclasses import replace
 
 import pytest
 
+from requorum.base.errors import Refused, StoppedMidway
+from requorum.base.messages.hint import Hint
+from requorum.base.messages.suggestion import suggest
 from requorum.deployments.staticpod.values import Daemon, KubeletEvidence
-from requorum.errors import Refused, StoppedMidway
-from requorum.evidence.model import OffHost, Unknown
-from requorum.messages.hint import Hint
-from requorum.messages.suggestion import suggest
-from requorum.proof.actions import ENTER, NO_ANSWERS, YES, Done, Fix, Leftover, Run, Wait, after_text
+from requorum.plans.guidance.actions import ENTER, NO_ANSWERS, YES, Done, Fix, Leftover, Run, Wait, after_text
+from requorum.survey.evidence.model import OffHost, Unknown
 
 from .clusters import POD, action_for, changed, cluster, damaged, host, serving, stopped, unreachable
 from .evidence import TOOLS, config, empty, lost, peers

@@ -13,10 +13,10 @@ from random import Random
 
 import pytest
 
-from requorum.evidence.node import Image, NodeFacts, NodeFault
 from requorum.hosts.system import tar_files
-from requorum.proof.actions import Ask, Done, Fix, Run, Situation
-from requorum.proof.next_step import next_action
+from requorum.plans.guidance.actions import Ask, Done, Fix, Run, Situation
+from requorum.plans.guidance.next_step import next_action
+from requorum.survey.evidence.node import Image, NodeFacts, NodeFault
 from requorum.survey.readers import containerd_state, node_files
 from requorum.verdict.cause import ETCD_IS_FINE
 from requorum.verdict.decide import decide

@@ -4,9 +4,9 @@ from dataclasses import replace
 
 import pytest
 
-from requorum.procedures.skip_host import skip_hosts
-from requorum.run.state.journal import DONE, Journal
-from requorum.run.steps.common import set_aside
+from requorum.plans.skip_host import skip_hosts
+from requorum.runs.state.journal import DONE, Journal
+from requorum.runs.steps.common import set_aside
 
 from .test_plan_regressions import REBUILD, START
 

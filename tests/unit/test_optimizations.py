@@ -5,8 +5,8 @@ import os
 from pathlib import Path
 
 from requorum.deployments.goyaml import document
-from requorum.etcdfiles import faults
-from requorum.etcdfiles.wal import scan
+from requorum.etcd import faults
+from requorum.etcd.wal import scan
 from requorum.hosts.rpc import agent
 
 MB = 1 << 20

@@ -8,9 +8,9 @@ import msgspec
 import pytest
 
 import requorum
-from requorum.evidence import codec, source_ids
-from requorum.evidence.model import WalSlice
 from requorum.hosts.location import parse_location
+from requorum.survey.evidence import codec, source_ids
+from requorum.survey.evidence.model import WalSlice
 from requorum.verdict.decide import decide
 from requorum.verdict.model import Source
 from tests.property.lives.evidence import survey_of
@@ -61,7 +61,7 @@ def test_decisions_parse_neither_paths_nor_ids():
     parsing = re.compile(
         r"\b(origin_of|parse_archive_path)\(|[A-Z\"] (not )?in \w+\.id\b|\.id\.(\w+with|r?partition|r?split)"
     )
-    packages = ("verdict", "procedures", "workbench", "history", "survey/compare", "run/state")
+    packages = ("verdict", "procedures", "workbench", "history", "survey/compare", "runs/state")
     paths = [
         path for package in packages for path in (root / package).rglob("*.py") if parsing.search(path.read_text())
     ]

@@ -5,7 +5,7 @@ from pathlib import Path
 
 import pytest
 
-from requorum.errors import Refused
+from requorum.base.errors import Refused
 from requorum.inventory.find import open_inventory
 
 OTHER_ID = 12345

@@ -9,8 +9,8 @@ from typing import Any
 
 import pytest
 
+from requorum.base.errors import RequorumError
 from requorum.deployments import parked_manifests
-from requorum.errors import RequorumError
 from requorum.hosts.connection import Connection, LocalConnection
 from requorum.hosts.system import files
 

@@ -9,7 +9,7 @@ import pytest
 
 from requorum.deployments.controlplane import programs
 from requorum.deployments.staticpod.values import ControlPod
-from requorum.run.support import manual_commands
+from requorum.runs.support import manual_commands
 
 
 @pytest.mark.parametrize("program", programs.COMPONENTS)

@@ -7,20 +7,20 @@ from collections.abc import Sequence
 
 import pytest
 
+from requorum.base.errors import NoSource, Refused, UsageError
 from requorum.deployments.config import MemberConfig
 from requorum.deployments.staticpod.values import StaticPodDeployment
 from requorum.deployments.systemd.values import SystemdDeployment
-from requorum.errors import NoSource, Refused, UsageError
-from requorum.etcd.binaries import Binaries
-from requorum.evidence.model import DbEvidence, DiskLayout, HostEvidence, MemberEvidence, Survey, Unknown
-from requorum.history.losses.model import LeasedKey, LeasedKeys
-from requorum.procedures import configuration, leased_keys
-from requorum.procedures.choices import Choices
-from requorum.procedures.model import Plan, PlanMember
-from requorum.procedures.recover import make_plan
-from requorum.procedures.replace import replace_plan
-from requorum.run.engine import runbook
-from requorum.run.support import disk_probe
+from requorum.hosts.etcd_programs.binaries import Binaries
+from requorum.plans import configuration, leased_keys
+from requorum.plans.choices import Choices
+from requorum.plans.losses import LeasedKey, LeasedKeys
+from requorum.plans.model import Plan, PlanMember
+from requorum.plans.recover import make_plan
+from requorum.plans.replace import replace_plan
+from requorum.runs.engine import runbook
+from requorum.runs.support import disk_probe
+from requorum.survey.evidence.model import DbEvidence, DiskLayout, HostEvidence, MemberEvidence, Survey, Unknown
 from requorum.verdict.decide import decide
 from requorum.verdict.recovery.start_as_is import disk_start_blocker_text
 

@@ -6,15 +6,15 @@ from dataclasses import fields, replace
 import msgspec
 import pytest
 
-from requorum.evidence.lineage import Lineage
-from requorum.evidence.model import MergedWal, Survey, WalSlice
-from requorum.messages.reasons import Reason, add_warnings
-from requorum.procedures import effective_plan
-from requorum.procedures.model import Plan, Restore, Step
-from requorum.procedures.recover import make_plan
-from requorum.procedures.regressions import find_regressions
-from requorum.run.engine import runbook
-from requorum.run.steps.common import resurvey
+from requorum.base.messages.reasons import Reason, add_warnings
+from requorum.plans import effective_plan
+from requorum.plans.model import Plan, Restore, Step
+from requorum.plans.recover import make_plan
+from requorum.plans.regressions import find_regressions
+from requorum.runs.engine import runbook
+from requorum.runs.steps.common import resurvey
+from requorum.survey.evidence.lineage import Lineage
+from requorum.survey.evidence.model import MergedWal, Survey, WalSlice
 from requorum.verdict.decide import decide
 from requorum.verdict.model import Finding, Loss, RolledBackWrites, Source
 

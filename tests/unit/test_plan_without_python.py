@@ -4,10 +4,10 @@ import dataclasses
 
 import pytest
 
-from requorum.errors import RequorumError
-from requorum.evidence.model import HostEvidence
-from requorum.run.engine import runbook
-from requorum.run.support import disk_probe, mirrors
+from requorum.base.errors import RequorumError
+from requorum.runs.engine import runbook
+from requorum.runs.support import disk_probe, mirrors
+from requorum.survey.evidence.model import HostEvidence
 
 from .evidence import survey
 from .test_plan import damaged_member, plan_of

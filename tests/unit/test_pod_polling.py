@@ -4,10 +4,10 @@ from typing import Any
 
 import pytest
 
+from requorum.base.errors import RequorumError
 from requorum.deployments.controlplane import pods
 from requorum.deployments.staticpod import driver
 from requorum.deployments.staticpod.values import ControlPod, StaticPodDeployment
-from requorum.errors import RequorumError
 from requorum.hosts.system import cri, processes
 
 POD = ControlPod(manifest="/manifests/api.yaml", program="kube-apiserver", pod="api", namespace="ns", socket="")

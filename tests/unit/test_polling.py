@@ -5,8 +5,8 @@ import threading
 
 import pytest
 
+from requorum.base.runtime.polling import attempts, wait_until
 from requorum.hosts.parallel import Task, in_background
-from requorum.runtime.polling import attempts, wait_until
 
 
 def test_wait_until_returns_the_first_true_result():

@@ -6,7 +6,7 @@ import pytest
 
 from requorum.cli.render.progress import TextProgress
 from requorum.cli.terminal.console import Screen
-from requorum.procedures.model import Step
+from requorum.plans.model import Step
 
 
 @pytest.mark.parametrize(

@@ -8,11 +8,11 @@ from google.protobuf.message import DecodeError, Message
 from hypothesis import example, given, settings
 from hypothesis import strategies as st
 
-from requorum.etcdfiles import messages, protowire
-from requorum.etcdfiles.messages import ConfChange, ConfState, Entry, HardState, SnapshotRecord
-from requorum.etcdfiles.protowire import WireError
-from requorum.etcdfiles.replay import requests
-from requorum.etcdfiles.replay.requests import Compare, DeleteRange, Other, Put, Range, Txn
+from requorum.etcd import messages, protowire
+from requorum.etcd.messages import ConfChange, ConfState, Entry, HardState, SnapshotRecord
+from requorum.etcd.protowire import WireError
+from requorum.etcd.replay import requests
+from requorum.etcd.replay.requests import Compare, DeleteRange, Other, Put, Range, Txn
 
 _KINDS = {
     "u64": descriptor_pb2.FieldDescriptorProto.TYPE_UINT64,

@@ -2,8 +2,8 @@
 
 import pytest
 
-from requorum.proof import alarms
-from requorum.proof.alarms import Alarm
+from requorum.runs.verify import alarms
+from requorum.runs.verify.alarms import Alarm
 
 ETCDCTL = "etcdctl --endpoints=http://10.0.0.1:2379"
 NAMES = {1: "m1", 2: "m2"}

@@ -2,8 +2,8 @@
 
 from random import Random
 
-from requorum.etcdfiles import messages, protowire
-from requorum.etcdfiles.replay.simulate import Written
+from requorum.etcd import messages, protowire
+from requorum.etcd.replay.simulate import Written
 from requorum.survey.readers.applied_index import count_surplus
 
 

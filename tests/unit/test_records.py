@@ -13,10 +13,10 @@ import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
-from requorum.etcdfiles.bolt.leaves import Leaves
-from requorum.etcdfiles.faults import EtcdFileError
-from requorum.etcdfiles.mvcc import dbfile, records
-from requorum.etcdfiles.mvcc.records import KeyFilter, Records
+from requorum.etcd.bolt.leaves import Leaves
+from requorum.etcd.faults import EtcdFileError
+from requorum.etcd.mvcc import dbfile, records
+from requorum.etcd.mvcc.records import KeyFilter, Records
 from tests.limits import examples
 
 WANTED = KeyFilter(keys={b"a"}, ranges=((b"c", b"e"),), leases={7})

@@ -4,18 +4,18 @@ from dataclasses import replace
 
 import pytest
 
+from requorum.base.errors import RequorumError
+from requorum.base.messages.hint import Hint
 from requorum.deployments.systemd.values import SystemdDeployment
-from requorum.errors import RequorumError
-from requorum.evidence.model import Leftovers
-from requorum.history.losses.model import LeasedKey, LeasedKeys
 from requorum.hosts.connection import Connections
-from requorum.messages.hint import Hint
-from requorum.procedures import effective_plan, leased_keys, outage
-from requorum.procedures.recover import make_plan
-from requorum.run.state.journal import Journal
-from requorum.run.steps.common import resurvey
-from requorum.run.steps.common.lock import require_binaries_and_image
-from requorum.run.support.context import Context
+from requorum.plans import effective_plan, leased_keys, outage
+from requorum.plans.losses import LeasedKey, LeasedKeys
+from requorum.plans.recover import make_plan
+from requorum.runs.state.journal import Journal
+from requorum.runs.steps.common import resurvey
+from requorum.runs.steps.common.lock import require_binaries_and_image
+from requorum.runs.support.context import Context
+from requorum.survey.evidence.model import Leftovers
 from requorum.verdict.decide import decide
 
 from .clusters import (

@@ -8,14 +8,14 @@ from dataclasses import replace
 import pyrage
 import pytest
 
-from requorum.backups.stores import signatures
+from requorum.base.errors import UsageError
+from requorum.base.messages.suggestion import suggest
 from requorum.cli.terminal.current_call import CallOptions
-from requorum.datafiles.unpacking import identities
-from requorum.errors import UsageError
+from requorum.features.backups.stores import signatures
 from requorum.inventory import kit_file
 from requorum.inventory.kit_file import Kit
-from requorum.messages.suggestion import suggest
 from requorum.operations.hosts import HostSelection
+from requorum.survey.datafiles.unpacking import identities
 from tests import suggested
 
 

@@ -6,14 +6,14 @@ import pytest
 import yaml
 
 from lab.machines import certificates
-from requorum.errors import Refused
-from requorum.evidence.node import NodeFacts, NodeFault
+from requorum.base.errors import Refused
 from requorum.hosts.connection import LocalConnection
 from requorum.operations import regenerate
 from requorum.operations.support import file_origins, stored_settings
 from requorum.operations.survey import assess
-from requorum.proof.actions import Fix, Run, Situation
-from requorum.proof.next_step import next_action
+from requorum.plans.guidance.actions import Fix, Run, Situation
+from requorum.plans.guidance.next_step import next_action
+from requorum.survey.evidence.node import NodeFacts, NodeFault
 from requorum.verdict.decide import decide
 
 from .clusters import POD, cluster, damaged, host, serving, stopped

@@ -7,9 +7,9 @@ import pytest
 
 from requorum.deployments.existing.values import ExistingDeployment
 from requorum.deployments.systemd.values import SystemdDeployment, UnitSpec
-from requorum.evidence.model import Peer, Unknown
 from requorum.inventory.inventory import Host, Inventory
-from requorum.procedures.rejoin import blank_hosts, new_host_steps, rejoin_for
+from requorum.plans.rejoin import blank_hosts, new_host_steps, rejoin_for
+from requorum.survey.evidence.model import Peer, Unknown
 
 from .clusters import POD, THREE_PEERS, cluster, host, serving, stopped, unreachable
 from .evidence import peers, url

@@ -13,19 +13,19 @@ from cryptography import x509
 from cryptography.hazmat.primitives.asymmetric import ec
 from cryptography.hazmat.primitives.serialization import Encoding, NoEncryption, PrivateFormat
 
+from requorum.base.errors import Refused, UsageError
+from requorum.base.serialization import decoding
 from requorum.cli.terminal import wrapping
 from requorum.deployments.staticpod.values import ControlPod, StaticPodDeployment
-from requorum.errors import Refused, UsageError
-from requorum.evidence.kubeadm import NO_REPAIR, Installation, Issued, Move, Setup, substitute
-from requorum.evidence.model import Binaries, Certificate, HostEvidence
-from requorum.evidence.start import StartFacts
 from requorum.hosts.system.peer_transfer import PeerTls
-from requorum.procedures import outage, recover, repair_advice, repaired_survey, repairs
-from requorum.procedures.choices import Choices
-from requorum.procedures.model import Plan
-from requorum.run.engine import runbook
-from requorum.run.support import kubeadm_phases
-from requorum.serialization import decoding
+from requorum.plans import outage, recover, repair_advice, repaired_survey, repairs
+from requorum.plans.choices import Choices
+from requorum.plans.model import Plan
+from requorum.runs.engine import runbook
+from requorum.runs.support import kubeadm_phases
+from requorum.survey.evidence.kubeadm import NO_REPAIR, Installation, Issued, Move, Setup, substitute
+from requorum.survey.evidence.model import Binaries, Certificate, HostEvidence
+from requorum.survey.evidence.start import StartFacts
 from requorum.verdict.cluster.addresses import suggest_addresses
 from requorum.verdict.decide import decide
 from tests import suggested

@@ -4,10 +4,10 @@ from dataclasses import replace
 
 import pytest
 
-from requorum.errors import RequorumError
-from requorum.procedures.replace import replace_plan
-from requorum.procedures.skip_host import skip_blocker, skip_hosts
-from requorum.proof import health
+from requorum.base.errors import RequorumError
+from requorum.operations.health import health
+from requorum.plans.replace import replace_plan
+from requorum.plans.skip_host import skip_blocker, skip_hosts
 from requorum.verdict.decide import decide
 
 from .clusters import (

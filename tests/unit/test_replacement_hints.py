@@ -5,16 +5,16 @@ from pathlib import Path
 
 import pytest
 
+from requorum.base.errors import Refused, StoppedMidway
 from requorum.deployments.staticpod.values import StaticPodDeployment
-from requorum.errors import Refused, StoppedMidway
 from requorum.hosts.connection import Connections
 from requorum.hosts.ssh.address import HERE
-from requorum.procedures.replace import replace_plan
-from requorum.run.engine import hints, rollback
-from requorum.run.state.journal import FINISHED, Journal
-from requorum.run.steps.common import confirm
-from requorum.run.steps.replace import promote
-from requorum.run.support.context import Context
+from requorum.plans.replace import replace_plan
+from requorum.runs.engine import hints, rollback
+from requorum.runs.state.journal import FINISHED, Journal
+from requorum.runs.steps.common import confirm
+from requorum.runs.steps.replace import promote
+from requorum.runs.support.context import Context
 from requorum.verdict.decide import decide
 
 from .clusters import cluster, serving, stopped

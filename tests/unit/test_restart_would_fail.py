@@ -4,10 +4,10 @@ from dataclasses import replace
 
 import pytest
 
-from requorum.errors import Refused
-from requorum.procedures import shutdown
-from requorum.procedures.replace import replace_plan
-from requorum.proof import check
+from requorum.base.errors import Refused
+from requorum.features.power.plans import shutdown
+from requorum.operations.health import check
+from requorum.plans.replace import replace_plan
 from requorum.verdict.decide import decide
 
 from .evidence import alive, db, log, member, peers, sound, survey

@@ -4,14 +4,14 @@ from dataclasses import replace
 
 import pytest
 
-from requorum.evidence.leftovers import LeftoverRun, Leftovers
-from requorum.evidence.model import SnapshotEvidence
 from requorum.hosts.connection import Connections
-from requorum.procedures import effective_plan
-from requorum.run.hooks import preparation
-from requorum.run.state.journal import Journal
-from requorum.run.steps.common import confirm
-from requorum.run.support.context import Context
+from requorum.plans import effective_plan
+from requorum.runs.hooks import preparation
+from requorum.runs.state.journal import Journal
+from requorum.runs.steps.common import confirm
+from requorum.runs.support.context import Context
+from requorum.survey.evidence.leftovers import LeftoverRun, Leftovers
+from requorum.survey.evidence.model import SnapshotEvidence
 from requorum.verdict.decide import decide
 from requorum.verdict.explain import rolled_back
 from requorum.verdict.explain.summary import summarize

@@ -8,13 +8,13 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from requorum.errors import RequorumError
-from requorum.etcdfiles import messages, protowire
-from requorum.etcdfiles.faults import EtcdFileError
-from requorum.etcdfiles.protowire import WireError
-from requorum.evidence.model import IndexRange, Unknown
+from requorum.base.errors import RequorumError
+from requorum.etcd import messages, protowire
+from requorum.etcd.faults import EtcdFileError
+from requorum.etcd.protowire import WireError
 from requorum.hosts.rpc import codec, validation
 from requorum.hosts.system import commands
+from requorum.survey.evidence.model import IndexRange, Unknown
 
 PLAIN = (
     st.none()
@@ -111,7 +111,7 @@ def test_key_value_scanner_accepts_only_decodable_records(raw: bytes) -> None:
     assert (raw[scanned[0] : scanned[1]], scanned[2], scanned[3]) == (kv.key, kv.mod_revision, kv.lease)
 
 
-@pytest.mark.parametrize("name", ["os:system", "subprocess:Popen", "requorum.evidence.model:IndexRange"])
+@pytest.mark.parametrize("name", ["os:system", "subprocess:Popen", "requorum.survey.evidence.model:IndexRange"])
 def test_result_cannot_name_a_class_to_build(name: str) -> None:
     """Only the function's return type decides what is built. Type tags are accepted in arguments, never in results."""
 

@@ -5,11 +5,11 @@ from pathlib import Path
 
 import pytest
 
-from requorum.errors import Refused, Unreachable
+from requorum.base.errors import Refused, Unreachable
 from requorum.operations import recover
-from requorum.procedures.model import Plan
-from requorum.run.engine import hints
-from requorum.run.state.journal import Journal
+from requorum.plans.model import Plan
+from requorum.runs.engine import hints
+from requorum.runs.state.journal import Journal
 
 from .test_plan import rebuild, replacement
 

@@ -2,7 +2,7 @@
 
 import dataclasses
 
-from requorum.run.steps.common import start
+from requorum.runs.steps.common import start
 
 from .test_static_pods import plan, pod
 

@@ -8,22 +8,23 @@ import pytest
 
 from lab.machines import certificates
 from lab.programs import run
-from requorum.backups import host_archive, publish
-from requorum.backups.host_archive import Saved
-from requorum.backups.manifest import BackupHost
-from requorum.datafiles.files import DataFiles
+from requorum.base.errors import Refused, UsageError
 from requorum.deployments import key_paths
 from requorum.deployments.controlplane.programs import API_SERVER, Launch
-from requorum.errors import Refused, UsageError
-from requorum.evidence.host import HostEvidence
-from requorum.evidence.key_files import HostKeys
-from requorum.evidence.store_search import StoreSearch
+from requorum.features.backups import host_archive, publish
+from requorum.features.backups.for_runs import saved_keys
+from requorum.features.backups.host_archive import Saved
 from requorum.hosts.connection import Connections, LocalConnection
 from requorum.hosts.ssh.address import HERE, Address
 from requorum.hosts.system.ownership import Owner
 from requorum.inventory.backups import StoreSettings
-from requorum.operations.support import key_owners, saved_keys
-from requorum.procedures import key_files
+from requorum.operations.support import key_owners
+from requorum.plans import key_files
+from requorum.reports.backup_manifest import BackupHost
+from requorum.survey.datafiles.files import DataFiles
+from requorum.survey.evidence.host import HostEvidence
+from requorum.survey.evidence.key_files import HostKeys
+from requorum.survey.evidence.store_search import StoreSearch
 from requorum.survey.member import key_facts
 from tests.backup import stored
 from tests.backup.recovery_site import new_key

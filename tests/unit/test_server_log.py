@@ -6,7 +6,7 @@ from pathlib import Path
 
 import pytest
 
-from requorum.evidence.leftovers import Leftovers, ServerLogMarks
+from requorum.survey.evidence.leftovers import Leftovers, ServerLogMarks
 from requorum.survey.readers import server_log
 from requorum.verdict.decide import decide
 from tests.unit import evidence

@@ -4,8 +4,8 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
+from requorum.base.errors import RequorumError
 from requorum.deployments import envfile, settings
-from requorum.errors import RequorumError
 
 KUBESPRAY = """# Environment file for etcd
 ETCD_DATA_DIR=/var/lib/etcd

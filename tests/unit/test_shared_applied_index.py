@@ -4,8 +4,8 @@ import dataclasses
 
 import pytest
 
-from requorum.evidence.model import DbEvidence, Fork, LogEvidence, MemberEvidence
-from requorum.evidence.timelines import shared_applied_index
+from requorum.survey.evidence.model import DbEvidence, Fork, LogEvidence, MemberEvidence
+from requorum.survey.evidence.timelines import shared_applied_index
 from tests.unit.evidence import db, log, lost, member
 
 

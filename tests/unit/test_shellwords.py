@@ -9,13 +9,13 @@ import msgspec
 import pytest
 import yaml
 
+from requorum.base.shell import shellwords
 from requorum.cli.render import common as render
 from requorum.cli.terminal import current_call, text, wrapping
-from requorum.evidence import codec
-from requorum.procedures.model import Plan
-from requorum.run import manual_recovery
-from requorum.run.engine import runbook
-from requorum.shell import shellwords
+from requorum.plans.model import Plan
+from requorum.runs import manual_recovery
+from requorum.runs.engine import runbook
+from requorum.survey.evidence import codec
 from tests import suggested
 
 from . import test_plan, test_shutdown_plan, test_startup_plan, test_static_pods

@@ -4,7 +4,7 @@ from dataclasses import replace
 
 import pytest
 
-from requorum.evidence.shutdown_record import ShutdownRecord
+from requorum.survey.evidence.shutdown_record import ShutdownRecord
 from requorum.verdict.cluster.shutdown_record import describe_mismatch, disk_state
 from tests.property.lives.evidence import survey_of
 from tests.property.lives.history import generate_cluster

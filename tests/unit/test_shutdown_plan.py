@@ -4,11 +4,11 @@ from dataclasses import replace
 
 import pytest
 
-from requorum.errors import Refused
-from requorum.evidence.model import Certificate
-from requorum.procedures import shutdown
-from requorum.procedures.model import PlanHost, PowerSettings
-from requorum.procedures.skip_host import skip_blocker, skip_hosts
+from requorum.base.errors import Refused
+from requorum.features.power.plans import shutdown
+from requorum.plans.model import PlanHost, PowerSettings
+from requorum.plans.skip_host import skip_blocker, skip_hosts
+from requorum.survey.evidence.model import Certificate
 from requorum.verdict.decide import decide
 
 from .clusters import (

@@ -7,11 +7,11 @@ from collections.abc import Sequence
 
 import pytest
 
-from requorum.etcdfiles.messages import Entry, KeyValue
-from requorum.etcdfiles.protowire import bytes_field, int_field
-from requorum.etcdfiles.replay import requests, simulate
-from requorum.etcdfiles.replay.simulate import Outcome, Store
-from requorum.etcdfiles.replay.writes import EntryWrites, Revision
+from requorum.etcd.messages import Entry, KeyValue
+from requorum.etcd.protowire import bytes_field, int_field
+from requorum.etcd.replay import requests, simulate
+from requorum.etcd.replay.simulate import Outcome, Store
+from requorum.etcd.replay.writes import EntryWrites, Revision
 
 EQUAL, GREATER, LESS, NOT_EQUAL = requests.EQUAL, requests.GREATER, requests.LESS, requests.NOT_EQUAL
 REVISION = 10

@@ -4,10 +4,10 @@ from dataclasses import replace
 
 import pytest
 
-from requorum.procedures import recover
-from requorum.procedures.model import Plan
-from requorum.procedures.regressions import find_regressions
-from requorum.procedures.skip_host import skip_blocker, skip_hosts
+from requorum.plans import recover
+from requorum.plans.model import Plan
+from requorum.plans.regressions import find_regressions
+from requorum.plans.skip_host import skip_blocker, skip_hosts
 
 from .test_plan import rebuild, replacement, start_as_is
 

@@ -2,11 +2,11 @@
 
 from dataclasses import replace
 
-from requorum.evidence import source_ids
-from requorum.evidence.lineage import Lineage
-from requorum.evidence.model import SalvagedDb, SnapshotEvidence
 from requorum.operations.support import rebuild_for
-from requorum.procedures import planning, restore
+from requorum.plans import planning, restore
+from requorum.survey.evidence import source_ids
+from requorum.survey.evidence.lineage import Lineage
+from requorum.survey.evidence.model import SalvagedDb, SnapshotEvidence
 from requorum.verdict.decide import decide
 
 from .clusters import UNKNOWN, changed, damaged, serving, stopped

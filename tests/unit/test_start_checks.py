@@ -5,19 +5,19 @@ from dataclasses import replace
 
 import pytest
 
+from requorum.base.errors import Refused
 from requorum.deployments.systemd.values import SystemdDeployment
 from requorum.deployments.workload.values import WorkloadDeployment
-from requorum.errors import Refused
-from requorum.evidence.model import Certificate, Ending, Fork, OffHost, Unknown
-from requorum.evidence.start import FileSystem, PeerProbe, Preparation, StartFacts, TakenPort
 from requorum.hosts.system import container_endings
 from requorum.hosts.system.files import free_for_root
 from requorum.hosts.system.peer_transfer import PeerTls
 from requorum.hosts.workload_target import Target
-from requorum.procedures.recover import make_plan
-from requorum.procedures.replace import replace_plan
-from requorum.proof import readiness
-from requorum.proof.actions import Fix
+from requorum.operations.health import readiness
+from requorum.plans.guidance.actions import Fix
+from requorum.plans.recover import make_plan
+from requorum.plans.replace import replace_plan
+from requorum.survey.evidence.model import Certificate, Ending, Fork, OffHost, Unknown
+from requorum.survey.evidence.start import FileSystem, PeerProbe, Preparation, StartFacts, TakenPort
 from requorum.survey.readers.start_facts import parse_input_chains
 from requorum.verdict.checks.peer_connections import covers
 from requorum.verdict.decide import decide

@@ -4,8 +4,9 @@ from dataclasses import replace
 
 import pytest
 
-from requorum.procedures import obstacles, startup
-from requorum.procedures.model import PowerSettings
+from requorum.features.power.plans import startup
+from requorum.plans import obstacles
+from requorum.plans.model import PowerSettings
 from requorum.verdict.decide import decide
 
 from .clusters import (

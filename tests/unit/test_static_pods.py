@@ -10,23 +10,23 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
+from requorum.base.errors import RequorumError
 from requorum.deployments import kubelet
 from requorum.deployments.staticpod.values import ControlPod, StaticPodDeployment, StaticPodSpec
 from requorum.deployments.systemd.values import UnitSpec
 from requorum.deployments.values import AnySpec
-from requorum.errors import RequorumError
-from requorum.etcdfiles.protowire import bytes_field
-from requorum.evidence import codec
-from requorum.evidence.model import HostEvidence, MemberEvidence, Service, Unknown
+from requorum.etcd.protowire import bytes_field
 from requorum.hosts.connection import LocalConnection
 from requorum.hosts.system import cri
 from requorum.hosts.system.systemd import Unit
 from requorum.inventory import find
-from requorum.kubernetes import aftercare
-from requorum.procedures import effective_plan, recover
-from requorum.procedures.model import Plan
-from requorum.procedures.recover import make_plan
-from requorum.run.engine import runbook
+from requorum.plans import effective_plan, recover
+from requorum.plans.model import Plan
+from requorum.plans.recover import make_plan
+from requorum.runs.engine import runbook
+from requorum.runs.kubernetes import aftercare
+from requorum.survey.evidence import codec
+from requorum.survey.evidence.model import HostEvidence, MemberEvidence, Service, Unknown
 from requorum.verdict.decide import decide
 
 from .evidence import db, log, member, survey

@@ -7,17 +7,18 @@ from typing import get_args
 import msgspec
 import pytest
 
-from requorum.errors import UsageError
+from requorum.base.errors import UsageError
+from requorum.features.power.plans import shutdown, startup
 from requorum.hosts.connection import Connections
-from requorum.procedures import recover, shutdown, startup
-from requorum.procedures import replace as replacing
-from requorum.procedures.model import Phase, Plan, Step, StepKind
-from requorum.procedures.outlines import STAGE_EARLY
-from requorum.run.engine import execute, registry, rollback, runbook
-from requorum.run.state import journal
-from requorum.run.steps.restore import copy_aside
-from requorum.run.support.context import Context
-from requorum.run.support.step_type import StepType, nothing_to_undo
+from requorum.plans import recover
+from requorum.plans import replace as replacing
+from requorum.plans.model import Phase, Plan, Step, StepKind
+from requorum.plans.outlines import STAGE_EARLY
+from requorum.runs.engine import execute, registry, rollback, runbook
+from requorum.runs.state import journal
+from requorum.runs.steps.restore import copy_aside
+from requorum.runs.support.context import Context
+from requorum.runs.support.step_type import StepType, nothing_to_undo
 
 from . import test_plan
 

@@ -4,8 +4,8 @@ from dataclasses import replace
 
 import pytest
 
-from requorum.evidence.leftovers import LeftoverRun, Leftovers
-from requorum.evidence.model import Fork, VoterSet, WalAlignment
+from requorum.survey.evidence.leftovers import LeftoverRun, Leftovers
+from requorum.survey.evidence.model import Fork, VoterSet, WalAlignment
 from requorum.verdict.checks.stopped_disk import reason_to_keep_disk
 from requorum.verdict.codes import Reason
 from requorum.verdict.decide import decide

@@ -5,9 +5,9 @@ from pathlib import Path
 
 import pytest
 
-from requorum.procedures import recover
-from requorum.run.engine import strays
-from requorum.run.state.journal import Journal
+from requorum.plans import recover
+from requorum.runs.engine import strays
+from requorum.runs.state.journal import Journal
 
 from .test_plan import rebuild, start_as_is
 

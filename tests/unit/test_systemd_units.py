@@ -4,12 +4,12 @@ from pathlib import Path
 
 import pytest
 
+from requorum.base.errors import RequorumError
 from requorum.deployments import command, settings
 from requorum.deployments.config import MemberConfig
 from requorum.deployments.systemd import driver as systemd
 from requorum.deployments.systemd import exec_line, unitsettings
 from requorum.deployments.systemd.values import SystemdDeployment
-from requorum.errors import RequorumError
 from requorum.hosts.connection import LocalConnection
 from requorum.hosts.system import systemd as system_systemd
 

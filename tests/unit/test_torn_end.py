@@ -2,7 +2,7 @@
 
 import pytest
 
-from requorum.evidence.model import MemberEvidence, Unknown
+from requorum.survey.evidence.model import MemberEvidence, Unknown
 from requorum.verdict import model
 from requorum.verdict.decide import decide
 from requorum.verdict.loss.quorum_proof import start_loss

@@ -13,14 +13,14 @@ from cryptography.hazmat.primitives.asymmetric.ed25519 import Ed25519PrivateKey
 from hypothesis import given
 from hypothesis import strategies as st
 
-from requorum.backups.packing import parse_recipients
-from requorum.datafiles.failures import CannotUnpack
-from requorum.datafiles.unpacking import age
-from requorum.errors import UsageError
-from requorum.fleet.definition import fleet_file
+from requorum.base.errors import UsageError
+from requorum.base.user_input import input_files, times_and_names
+from requorum.features.backups.packing import parse_recipients
+from requorum.features.fleet.definition import fleet_file
 from requorum.inventory import find
 from requorum.inventory.backups import parse_store
-from requorum.user_input import input_files, times_and_names
+from requorum.survey.datafiles.failures import CannotUnpack
+from requorum.survey.datafiles.unpacking import age
 from tests.cli.process import Requorum
 
 AGE_KEY, SSH_KEY = pyrage.x25519.Identity.generate(), Ed25519PrivateKey.generate()

@@ -9,9 +9,9 @@ from zoneinfo import ZoneInfo
 
 import pytest
 
-from requorum.errors import UsageError
+from requorum.base.errors import UsageError
+from requorum.base.user_input.times import AmbiguousTime, parse_revision, parse_time
 from requorum.inventory import backup_section, backups
-from requorum.user_input.times import AmbiguousTime, parse_revision, parse_time
 from tests.unit.test_typed_input import HOSTS, load
 
 NOW = datetime.fromisoformat("2026-12-30T06:00+08:00").timestamp()

@@ -8,8 +8,9 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
+from requorum.features.power import ups
 from requorum.hosts import machine
-from requorum.operations.support import cron, ups
+from requorum.operations.support import cron
 
 ROOT = Path(__file__).parents[2]
 

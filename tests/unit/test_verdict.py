@@ -9,8 +9,8 @@ import tracemalloc
 
 import pytest
 
-from requorum.evidence.leftovers import CUT_OFF_LOG, LeftoverFile, LeftoverRun, Leftovers
-from requorum.evidence.model import (
+from requorum.survey.evidence.leftovers import CUT_OFF_LOG, LeftoverFile, LeftoverRun, Leftovers
+from requorum.survey.evidence.model import (
     NOT_COMPARED,
     Comparison,
     DbEvidence,

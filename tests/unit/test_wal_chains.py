@@ -7,12 +7,12 @@ from pathlib import Path
 
 import pytest
 
-from requorum.etcdfiles import checksum, messages
-from requorum.etcdfiles.faults import BadBlocks
-from requorum.etcdfiles.messages import Entry
-from requorum.etcdfiles.wal.chain import Chains
-from requorum.etcdfiles.wal.scan import ENTRY
-from requorum.etcdfiles.wal.waldir import Log
+from requorum.etcd import checksum, messages
+from requorum.etcd.faults import BadBlocks
+from requorum.etcd.messages import Entry
+from requorum.etcd.wal.chain import Chains
+from requorum.etcd.wal.scan import ENTRY
+from requorum.etcd.wal.waldir import Log
 from tests.limits import scaled_timeout
 from tests.unit.test_wal_damage import (
     TAIL,

@@ -13,12 +13,12 @@ import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
-from requorum.etcdfiles import checksum, messages, protowire
-from requorum.etcdfiles.faults import EtcdFileError
-from requorum.etcdfiles.messages import Entry, HardState, SnapshotRecord
-from requorum.etcdfiles.wal import scan, waldir, writing
-from requorum.etcdfiles.wal.scan import CRC, ENTRY, METADATA, SNAPSHOT, STATE
-from requorum.etcdfiles.wal.waldir import Log
+from requorum.etcd import checksum, messages, protowire
+from requorum.etcd.faults import EtcdFileError
+from requorum.etcd.messages import Entry, HardState, SnapshotRecord
+from requorum.etcd.wal import scan, waldir, writing
+from requorum.etcd.wal.scan import CRC, ENTRY, METADATA, SNAPSHOT, STATE
+from requorum.etcd.wal.waldir import Log
 
 TAIL = bytes(8192)
 """The start of the space that etcd preallocates after the last record."""

@@ -5,13 +5,13 @@ from pathlib import Path
 
 import pytest
 
-from requorum.etcdfiles import datadir, messages, protowire
-from requorum.etcdfiles.faults import EtcdFileError
-from requorum.etcdfiles.messages import Entry, SnapshotRecord
-from requorum.etcdfiles.spans import Indexes
-from requorum.etcdfiles.wal import scan, v2log, waldir
-from requorum.etcdfiles.wal.scan import ENTRY, SNAPSHOT
-from requorum.evidence.model import LogEvidence
+from requorum.etcd import datadir, messages, protowire
+from requorum.etcd.faults import EtcdFileError
+from requorum.etcd.messages import Entry, SnapshotRecord
+from requorum.etcd.spans import Indexes
+from requorum.etcd.wal import scan, v2log, waldir
+from requorum.etcd.wal.scan import ENTRY, SNAPSHOT
+from requorum.survey.evidence.model import LogEvidence
 from requorum.survey.readers import wal
 from tests.limits import scaled_timeout
 from tests.unit.test_wal_damage import (

@@ -6,9 +6,9 @@ from dataclasses import replace
 
 import pytest
 
+from requorum.base.errors import RequorumError, UsageError
 from requorum.deployments import settings
 from requorum.deployments.workload import bitnami, launch, stop_hooks
-from requorum.errors import RequorumError, UsageError
 from requorum.hosts.connection import LocalConnection
 from requorum.hosts.workloads import container_network, engine, inheritance, pod_specs
 from requorum.hosts.workloads.base import runs_etcd

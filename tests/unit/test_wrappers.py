@@ -6,14 +6,14 @@ import subprocess
 
 import pytest
 
+from requorum.base.errors import Refused
+from requorum.base.shell.expansion import UNKNOWN
+from requorum.base.shell.words import Opaque
 from requorum.deployments import units
 from requorum.deployments.systemd import driver, exec_line, old_drop_in, unitsettings
 from requorum.deployments.systemd.editing import Draft
 from requorum.deployments.wrappers.tracing import Tracer
-from requorum.errors import Refused
 from requorum.hosts.connection import LocalConnection
-from requorum.shell.expansion import UNKNOWN
-from requorum.shell.words import Opaque
 
 from .test_systemd_units import FakeUnit, config
 

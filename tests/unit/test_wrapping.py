@@ -11,7 +11,7 @@ from requorum.cli.render import readiness_page as render_readiness_page
 from requorum.cli.terminal import wrapping
 from requorum.cli.terminal.console import Screen
 from requorum.reports.ready import Ready, ReadyHost
-from requorum.run.manual_recovery import Section
+from requorum.runs.manual_recovery import Section
 from tests.cli.process import Requorum, argv
 from tests.cli.terminal import Terminal
 

@@ -7,12 +7,12 @@ from typing import TYPE_CHECKING
 
 import click
 
-from requorum.errors import RequorumError
-from requorum.runtime.state import cache_names, cached_names, state_directory
+from requorum.base.errors import RequorumError
+from requorum.base.runtime.state import cache_names, cached_names, state_directory
 
 if TYPE_CHECKING:
-    from requorum.evidence.model import Survey
-    from requorum.fleet.model import Cluster
+    from requorum.features.fleet.model import Cluster
+    from requorum.survey.evidence.model import Survey
     from requorum.verdict.model import Verdict
 
 
@@ -55,7 +55,7 @@ def labels(ctx: click.Context, _param: click.Parameter, prefix: str) -> list[str
 
 
 def _fleet_clusters(ctx: click.Context) -> "tuple[Cluster, ...]":
-    from requorum.fleet.definition import fleet_file
+    from requorum.features.fleet.definition import fleet_file
 
     try:
         return fleet_file.load(ctx.params.get("fleet_path")).clusters

@@ -2,7 +2,7 @@
 
 import textwrap
 
-from requorum import errors
+from requorum.base import errors
 
 TOPICS = {
     "verdicts": "The meaning of each verdict, and how to read it.",

@@ -9,8 +9,8 @@ from typing import Any
 
 import jsonpath
 
+from requorum.base.errors import UsageError
 from requorum.cli.terminal import console
-from requorum.errors import UsageError
 
 TemplatePart = str | jsonpath.JSONPath | jsonpath.CompoundJSONPath
 _HINT = (

@@ -11,14 +11,15 @@ from typing import Any, TextIO
 
 import click
 
-from requorum import __version__, errors
+from requorum import __version__
+from requorum.base import errors
+from requorum.base.errors import RequorumError
+from requorum.base.messages.suggestion import suggest
 from requorum.cli import log
 from requorum.cli.registry import cli
 from requorum.cli.terminal import current_call, waiting
 from requorum.cli.terminal.failures import print_error, print_failure
-from requorum.errors import RequorumError
 from requorum.hosts import interrupts
-from requorum.messages.suggestion import suggest
 
 __all__ = ["run_command"]
 

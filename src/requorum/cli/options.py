@@ -15,9 +15,9 @@ from typing import TYPE_CHECKING, Any, TypeVar
 import click
 from click.core import ParameterSource
 
+from requorum.base.user_input import times_and_names
 from requorum.cli import auth_options, completion, option_groups
 from requorum.cli.option_groups import OptionGroup
-from requorum.user_input import times_and_names
 from requorum.verdict.start_checks import RECORDED_REVISION, START_CHECKS
 
 if TYPE_CHECKING:
@@ -147,7 +147,7 @@ def parse_point(ctx: click.Context, param: click.Parameter, text: str | None) ->
     """Convert an option's value to a revision, which is an int, or to a Unix time, which is a float."""
     if text is None:
         return None
-    from requorum.user_input import times
+    from requorum.base.user_input import times
 
     try:
         if (revision := times.parse_revision(text)) is not None:
@@ -199,7 +199,7 @@ def source_args(
     drop_leased_keys: bool = False,
 ) -> list[str]:
     """Return the arguments that pass the given recovery options to another command."""
-    from requorum.procedures.choices import Choices
+    from requorum.plans.choices import Choices
 
     choices = Choices(snapshots=(*snapshots,), source=source, without=(*without,), seen_revision=seen_revision)
     repeated = [*(("--store", url) for url in stores), *(("--ignore-check", name) for name in ignored_checks)]
@@ -224,7 +224,7 @@ def _selection(func: F, *, with_credentials: bool) -> F:
     @functools.wraps(func)
     def wrapped(*args: Any, where: HostSelection, cluster: str, identities: tuple[Path, ...], **kwargs: Any) -> Any:
         from requorum.cli.terminal import current_call
-        from requorum.datafiles.files import require_file_names
+        from requorum.survey.datafiles.files import require_file_names
 
         require_file_names(identities)
         if kit := kwargs.pop("kit"):
@@ -404,7 +404,7 @@ def shared(group: OptionGroup, *decorators: Callable[[Any], Any]) -> Callable[[F
 def _tell(text: str) -> None:
     """Print an operation's note. The guide runs several commands, but prints each note once."""
     from requorum.cli.terminal import console, shown
-    from requorum.datafiles import workspace
+    from requorum.survey.datafiles import workspace
 
     if shown.is_new(workspace.topic_of(text)):
         console.print_lines(text, err=True)
@@ -480,8 +480,8 @@ def stores(func: F) -> F:
 
     @functools.wraps(func)
     def wrapped(*args: Any, where: HostSelection, stores: tuple[str, ...], **kwargs: Any) -> Any:
+        from requorum.base.errors import UsageError
         from requorum.cli.terminal import current_call
-        from requorum.errors import UsageError
         from requorum.operations import recovery_stores
 
         try:
@@ -524,7 +524,7 @@ def identities(func: F) -> F:
 def _unlock_identities(context: click.Context, _: click.Parameter, paths: tuple[Path, ...]) -> tuple[Path, ...]:
     """Ask for passphrases now, because a key is first used in a thread, behind a progress display."""
     if paths and not context.resilient_parsing and sys.stdin and sys.stdin.isatty():
-        from requorum.datafiles.unpacking.identities import ask_for_passphrase
+        from requorum.survey.datafiles.unpacking.identities import ask_for_passphrase
 
         for path in paths:
             if not ask_for_passphrase(path, lambda text: str(click.prompt(text, hide_input=True, err=True))):

@@ -9,9 +9,10 @@ from typing import Any
 import click
 from click.shell_completion import CompletionItem
 
-from requorum import __version__, errors
+from requorum import __version__
+from requorum.base import errors
+from requorum.base.user_input import times_and_names
 from requorum.cli import help_layout, log
-from requorum.user_input import times_and_names
 
 _FORMER_NAMES = {"--source": "source-id"}
 """Maps an option to its name in earlier releases, so that its old environment variable still works."""

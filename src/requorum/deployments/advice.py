@@ -4,11 +4,11 @@ from __future__ import annotations
 
 from dataclasses import dataclass
 
+from requorum.base.messages.hint import Hint
+from requorum.base.messages.suggestion import on_host
+from requorum.base.shell.shellwords import join
 from requorum.hosts.workload_target import Target
 from requorum.hosts.workloads.kubectl import Kubectl
-from requorum.messages.hint import Hint
-from requorum.messages.suggestion import on_host
-from requorum.shell.shellwords import join
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)

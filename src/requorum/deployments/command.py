@@ -10,10 +10,10 @@ import shlex
 from collections.abc import Mapping, Sequence
 from dataclasses import dataclass, field
 
-from requorum.errors import RequorumError
-from requorum.shell import final_command
-from requorum.shell.final_command import FinalCommand
-from requorum.shell.words import ASSIGNMENT, Opaque
+from requorum.base.errors import RequorumError
+from requorum.base.shell import final_command
+from requorum.base.shell.final_command import FinalCommand
+from requorum.base.shell.words import ASSIGNMENT, Opaque
 
 ENGINES = (
     *("docker", "podman", "nerdctl", "crictl", "ctr", "rkt", "runc", "crun", "systemd-nspawn", "lxc-start", "lxc"),

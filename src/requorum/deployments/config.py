@@ -5,9 +5,9 @@ from __future__ import annotations
 from dataclasses import dataclass, field, replace
 from typing import Literal
 
-from requorum.etcdfiles.raft import identity
+from requorum.base.messages.hint import KeepsCommands
+from requorum.etcd.raft import identity
 from requorum.hosts.system.peer_transfer import PeerTls
-from requorum.messages.hint import KeepsCommands
 
 SECURE = ("https:", "unixs:")
 """The schemes of the URLs on which etcd uses TLS."""

@@ -11,11 +11,11 @@ from collections.abc import Iterator, Mapping
 from dataclasses import dataclass
 from typing import Any
 
+from requorum.base.errors import RequorumError
 from requorum.deployments import valuetypes
 from requorum.deployments.goyaml import document, editing
 from requorum.deployments.goyaml.document import Document, Node
 from requorum.deployments.valuetypes import Kind
-from requorum.errors import RequorumError
 
 _SECTIONS = {"client-transport-security": "", "peer-transport-security": "peer-"}
 """The TLS sections of the config file, mapped to the prefix of the corresponding flags."""

@@ -11,8 +11,8 @@ import re
 from collections.abc import Iterator, Mapping
 from typing import NamedTuple
 
+from requorum.base.errors import RequorumError
 from requorum.deployments import hostfile
-from requorum.errors import RequorumError
 from requorum.hosts.connection import Connection
 
 _QUOTED = r"""[ \t]*+(?:'([^']*+)'?|"((?:[^"\\]|\\.?)*)"?)"""

@@ -2,7 +2,7 @@
 
 from pathlib import Path
 
-from requorum.errors import UsageError
+from requorum.base.errors import UsageError
 from requorum.hosts.connection import Connection
 from requorum.hosts.system import files
 

@@ -11,11 +11,11 @@ from collections.abc import Iterator
 from dataclasses import dataclass, replace
 from pathlib import Path
 
+from requorum.base.errors import RequorumError, Unreachable
 from requorum.deployments import hostfile
 from requorum.deployments.config import MemberConfig
 from requorum.deployments.controlplane import components, programs
 from requorum.deployments.controlplane.programs import API_SERVER, Launch
-from requorum.errors import RequorumError, Unreachable
 from requorum.hosts.connection import Connection
 from requorum.hosts.system import files
 

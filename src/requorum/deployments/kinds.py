@@ -6,6 +6,8 @@ from dataclasses import dataclass
 from pathlib import Path
 from typing import Generic, Never, Protocol, TypeVar, cast
 
+from requorum.base.errors import Refused, RequorumError
+from requorum.base.shell.shellwords import Line
 from requorum.deployments import units
 from requorum.deployments.config import MemberConfig
 from requorum.deployments.container import discovery
@@ -32,11 +34,9 @@ from requorum.deployments.workload import bitnami
 from requorum.deployments.workload import driver as _workload
 from requorum.deployments.workload import manual_commands as _workload_commands
 from requorum.deployments.workload.values import WorkloadDeployment, WorkloadSpec
-from requorum.errors import Refused, RequorumError
 from requorum.hosts.connection import Connection
 from requorum.hosts.system import ownership
 from requorum.hosts.system.ending import Ending
-from requorum.shell.shellwords import Line
 
 D = TypeVar("D", bound=Deployment)
 D_contra = TypeVar("D_contra", bound=Deployment, contravariant=True)

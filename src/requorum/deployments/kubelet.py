@@ -11,11 +11,11 @@ from dataclasses import dataclass
 from pathlib import Path
 from typing import Any
 
+from requorum.base.errors import RequorumError, Unreachable
 from requorum.deployments import envfile, hostfile, parked_manifests, settings
 from requorum.deployments.goyaml import document, kubeobject
 from requorum.deployments.run_names import is_power_run
 from requorum.deployments.systemd import exec_line, unitfile
-from requorum.errors import RequorumError, Unreachable
 from requorum.hosts.connection import Connection
 from requorum.hosts.system import commands, cri, files, image_pins, systemd
 from requorum.hosts.system.systemd import Unit

@@ -12,12 +12,12 @@ from collections.abc import Mapping, Sequence
 from dataclasses import dataclass, field
 from typing import Any
 
+from requorum.base.errors import RequorumError
 from requorum.deployments import command, hazards, hostfile, podvariables, settings
 from requorum.deployments.command import Command
 from requorum.deployments.goyaml import document, editing, kubeobject
 from requorum.deployments.hazards import SettingValue
 from requorum.deployments.podvariables import Node
-from requorum.errors import RequorumError
 
 PATH_SETTINGS = (
     *("data-dir", "wal-dir", "trusted-ca-file", "cert-file", "key-file"),

@@ -11,8 +11,8 @@ different clusters. Each run holds its own hard link, and the manifest is restor
 import contextlib
 from pathlib import Path
 
+from requorum.base.errors import RequorumError
 from requorum.deployments import hostfile
-from requorum.errors import RequorumError
 from requorum.hosts.connection import Connection
 from requorum.hosts.system import files
 

@@ -10,10 +10,10 @@ import re
 from collections.abc import Iterator
 from pathlib import Path
 
+from requorum.base.errors import RequorumError
 from requorum.deployments import kubelet, parked_manifests
 from requorum.deployments.staticpod.values import StaticPodDeployment
 from requorum.deployments.values import Deployment
-from requorum.errors import RequorumError
 from requorum.hosts import machine
 from requorum.hosts.connection import Connection
 from requorum.hosts.system import commands, systemd

@@ -5,6 +5,7 @@ from collections.abc import Callable
 from dataclasses import dataclass, replace
 from pathlib import Path
 
+from requorum.base.errors import RequorumError
 from requorum.deployments import configfile, hostfile, kinds, manifest, parked_manifests, units
 from requorum.deployments.existing.values import ExistingDeployment
 from requorum.deployments.process import driver as process
@@ -12,7 +13,6 @@ from requorum.deployments.process.values import ProcessDeployment
 from requorum.deployments.staticpod.values import StaticPodDeployment
 from requorum.deployments.systemd.values import SystemdDeployment
 from requorum.deployments.values import Deployment
-from requorum.errors import RequorumError
 from requorum.hosts.connection import Connection
 from requorum.hosts.system import files, systemd
 

@@ -19,6 +19,6 @@ def held_by(fence: str) -> str:
 
     If a rollback skips a host, the member on that host keeps its newer data. The rollback may leave the other members
     fenced, because the cluster would silently diverge if that member rejoined them. See
-    :mod:`requorum.run.engine.strays`.
+    :mod:`requorum.runs.engine.strays`.
     """
     return fence.removesuffix(HELD) if fence.endswith(HELD) else ""

@@ -7,10 +7,10 @@ from dataclasses import dataclass
 from typing import Any
 from urllib.parse import urlsplit
 
+from requorum.base.errors import RequorumError
 from requorum.deployments import configfile, valuetypes
 from requorum.deployments.config import SECURE, MemberConfig
 from requorum.deployments.flagnames import KNOWN, WITHOUT_VALUE
-from requorum.errors import RequorumError
 from requorum.hosts.system.peer_transfer import PeerTls
 
 DEFAULT_QUOTA = 2 << 30

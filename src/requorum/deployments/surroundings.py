@@ -9,11 +9,11 @@ from collections.abc import Sequence
 from dataclasses import dataclass
 from typing import ClassVar, cast
 
+from requorum.base.errors import RequorumError
 from requorum.deployments import name_resolution
 from requorum.deployments.config import MemberConfig
 from requorum.deployments.controlplane import components
 from requorum.deployments.workload import configuration
-from requorum.errors import RequorumError
 from requorum.hosts.connection import Connection, LocalConnection
 from requorum.hosts.workloads import statefulset
 from requorum.hosts.workloads.connection import HelperConnection

@@ -6,6 +6,7 @@ import re
 from collections.abc import Collection, Mapping
 from dataclasses import replace
 
+from requorum.base.errors import Refused, RequorumError, Unreachable
 from requorum.deployments import settings
 from requorum.deployments.config import MemberConfig
 from requorum.deployments.container import discovery
@@ -15,7 +16,6 @@ from requorum.deployments.systemd import driver, observation, old_drop_in, unitf
 from requorum.deployments.systemd.editing import Reader
 from requorum.deployments.systemd.values import SystemdDeployment, UnitSpec
 from requorum.deployments.values import Deployment
-from requorum.errors import Refused, RequorumError, Unreachable
 from requorum.hosts.connection import Connection
 
 _MEMBER_NAME = re.compile(r"(snap\.etcd\.)?etcd([-_]?(v?[\d.]+|member|server))?(@.+)?\.service")

@@ -10,7 +10,8 @@ from collections.abc import Callable, Collection, Iterator, Mapping, Sequence
 from pathlib import Path
 from typing import IO, ParamSpec, Protocol, Self, TypeVar
 
-from requorum.errors import Unreachable
+from requorum.base.errors import Unreachable
+from requorum.base.shell import shell_scripts
 from requorum.hosts import activity, trace
 from requorum.hosts.credentials import Credentials
 from requorum.hosts.parallel import parallel_map
@@ -23,7 +24,6 @@ from requorum.hosts.ssh import client, logins
 from requorum.hosts.ssh.address import Address
 from requorum.hosts.system import capabilities, files, flock
 from requorum.hosts.workloads import reuse
-from requorum.shell import shell_scripts
 
 P = ParamSpec("P")
 T = TypeVar("T")
@@ -346,7 +346,7 @@ class Closable(Protocol):
 class Connections:
     """The connections to a cluster's hosts, by host name. Each connects on first use.
 
-    ``files`` holds the data files that were opened through them (see :mod:`requorum.datafiles.files`).
+    ``files`` holds the data files that were opened through them (see :mod:`requorum.survey.datafiles.files`).
     """
 
     files: Closable | None = None

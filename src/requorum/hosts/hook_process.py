@@ -14,13 +14,13 @@ from collections.abc import Callable, Mapping, Sequence
 from dataclasses import dataclass
 from typing import Literal
 
-from requorum.errors import RequorumError
+from requorum.base.errors import RequorumError
+from requorum.base.shell import shell_scripts
 from requorum.hosts import trace
 from requorum.hosts.connection import Connection
 from requorum.hosts.credentials import mask_passwords
 from requorum.hosts.parallel import Task
 from requorum.hosts.system import commands
-from requorum.shell import shell_scripts
 
 MAX_OUTPUT = 1 << 16
 """The maximum number of bytes kept from the end of a hook's output."""

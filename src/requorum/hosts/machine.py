@@ -4,10 +4,10 @@ import re
 from dataclasses import dataclass
 from pathlib import Path
 
-from requorum.errors import RequorumError
+from requorum.base.errors import RequorumError
+from requorum.base.shell import shellwords
 from requorum.hosts.connection import Connection, LocalConnection
 from requorum.hosts.system import capabilities, commands, files
-from requorum.shell import shellwords
 
 COMMAND_SECONDS = 10.0
 POWER_OFF_DELAY_SECONDS = 5

@@ -7,7 +7,7 @@ from collections.abc import Callable, Iterator, Sequence
 from pathlib import Path
 from typing import IO, Any, ParamSpec, TypeVar
 
-from requorum.errors import Locked
+from requorum.base.errors import Locked
 from requorum.hosts import activity, trace
 from requorum.hosts.credentials import Credentials
 from requorum.hosts.rpc import bundle

@@ -15,7 +15,7 @@ from dataclasses import dataclass, field, replace
 from pathlib import Path
 from typing import TypeVar
 
-from requorum.errors import RequorumError
+from requorum.base.errors import RequorumError
 from requorum.hosts import activity, trace
 from requorum.hosts.connection import Connection, LocalConnection, socket_directory
 from requorum.hosts.parallel import parallel_map, process_limit

@@ -15,7 +15,7 @@ from dataclasses import dataclass, field
 from pathlib import Path
 from typing import IO
 
-from requorum.errors import RequorumError
+from requorum.base.errors import RequorumError
 from requorum.hosts.connection import Connection
 from requorum.hosts.parallel import Task, parallel_map
 from requorum.hosts.system import files, peer_transfer

@@ -1,6 +1,6 @@
 """Read the after-recovery hooks of an Ansible inventory from its variable ``requorum_after_recovery``."""
 
-from requorum.errors import UsageError
+from requorum.base.errors import UsageError
 from requorum.inventory.ansible.templates import resolve
 from requorum.inventory.ansible.values import AnsibleHost, AnsibleInventory, Vaulted
 from requorum.inventory.hooks import ANSIBLE_VARIABLE

@@ -7,8 +7,8 @@ import re
 from dataclasses import dataclass
 from pathlib import Path
 
+from requorum.base.user_input import durations, time_zones, times_and_names
 from requorum.inventory.fields import CONTROL_CHARS
-from requorum.user_input import durations, time_zones, times_and_names
 
 URL_CREDENTIALS = re.compile(r"://[^/]*@|://[^/:]*:.*@|^[^/:@]*:(?!/).*@|://.*\?.*=", re.DOTALL)
 """A pattern for a password or a query in a URL. An AWS secret key can contain slashes."""
@@ -33,7 +33,7 @@ class Scheme:
 
 SCHEMES = {
     "s3": Scheme(
-        implementation="requorum.backups.stores.s3:S3Store",
+        implementation="requorum.features.backups.stores.s3:S3Store",
         options=("endpoint", "region", "ca_file", "path_style", "sse", "sse_kms_key_id", "profile"),
         server_hint="set the server with `endpoint` or AWS_ENDPOINT_URL",
     )

@@ -7,8 +7,8 @@ from pathlib import Path
 
 import yaml
 
+from requorum.base.user_input import input_files
 from requorum.inventory import backup_section
-from requorum.user_input import input_files
 
 _VARIABLE_SUFFIXES = ("", ".yml", ".yaml", ".json")
 _WORD = re.compile(r"\d+[hmsdw]|age1\w+|/[\w./-]+", re.ASCII)

@@ -7,7 +7,7 @@ import re
 from collections.abc import Collection
 from dataclasses import dataclass
 
-from requorum.user_input import times_and_names
+from requorum.base.user_input import times_and_names
 
 Keys = tuple[str | int, ...]
 CONTROL_CHARS = re.compile("[\0-\x1f\x7f-\x9f\u2028-\u202e\u2066-\u2069\ud800-\udfff]")

@@ -7,9 +7,13 @@ from collections.abc import Mapping
 from dataclasses import replace
 from pathlib import Path
 
+from requorum.base.errors import UsageError
+from requorum.base.messages.long_lists import abridged
+from requorum.base.shell.shellwords import quote
+from requorum.base.user_input import input_files
+from requorum.base.user_input.input_files import Malformed
 from requorum.deployments.staticpod.values import StaticPodSpec
 from requorum.deployments.systemd.values import UnitSpec
-from requorum.errors import UsageError
 from requorum.hosts.ssh.address import Address
 from requorum.inventory import ansible_backups, ansible_hooks, backup_section, hooks, kit_file, owners, yaml_tree
 from requorum.inventory import inventory as native
@@ -19,10 +23,6 @@ from requorum.inventory.fields import CONTROL_CHARS, Field, Invalid
 from requorum.inventory.inventory import Host, Inventory
 from requorum.inventory.kubespray import DERIVED_GROUPS, KubesprayHost, kubespray_hosts
 from requorum.inventory.yaml_tree import ListNode, MapNode, Node, ScalarNode
-from requorum.messages.long_lists import abridged
-from requorum.shell.shellwords import quote
-from requorum.user_input import input_files
-from requorum.user_input.input_files import Malformed
 
 _NATIVE_LINE = re.compile(
     r"""^(?:\{\s*)?["']?(?:schema|hosts|cluster)["']?[ \t]*:(?!\d)|^[ \t]*["']?schema["']?[ \t]*:[ \t"']*requorum""",

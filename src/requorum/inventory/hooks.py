@@ -6,8 +6,8 @@ from collections.abc import Collection, Mapping, Sequence
 from dataclasses import dataclass
 from pathlib import Path
 
+from requorum.base.user_input import times_and_names
 from requorum.inventory.fields import Field, Unquoted
-from requorum.user_input import times_and_names
 
 KEY = "after_recovery"
 ANSIBLE_VARIABLE = "requorum_after_recovery"

@@ -26,16 +26,16 @@ from collections.abc import Collection, Mapping
 from dataclasses import dataclass, field, replace
 from pathlib import Path
 
+from requorum.base.errors import Refused, UsageError
+from requorum.base.user_input import input_files, times_and_names
 from requorum.deployments.values import SPEC_TYPES, AnySpec
 from requorum.deployments.workload.values import WorkloadSpec
-from requorum.errors import Refused, UsageError
 from requorum.hosts.location import parse_location
 from requorum.hosts.ssh.address import HERE, Address
 from requorum.inventory import backup_section, hooks, limits, workloads, yaml_tree
 from requorum.inventory.backups import BackupSettings
 from requorum.inventory.fields import Field, Invalid, WrongType
 from requorum.inventory.yaml_tree import Node
-from requorum.user_input import input_files, times_and_names
 
 SCHEMA = "requorum/Inventory/v1"
 BACKUPS_ONLY = "backups_only"

@@ -17,9 +17,9 @@ from dataclasses import dataclass, field
 from pathlib import Path
 from typing import Any
 
-from requorum.errors import UsageError
-from requorum.shell import shellwords
-from requorum.user_input import input_files
+from requorum.base.errors import UsageError
+from requorum.base.shell import shellwords
+from requorum.base.user_input import input_files
 
 SCHEMA = "requorum/RecoveryKit/v1"
 PASSPHRASE_VARIABLE = "REQUORUM_KIT_PASSPHRASE_FILE"  # noqa: S105 - the name of a variable

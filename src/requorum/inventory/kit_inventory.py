@@ -11,14 +11,14 @@ from dataclasses import replace
 from pathlib import Path
 from typing import Any
 
-from requorum.errors import UsageError
+from requorum.base.errors import UsageError
+from requorum.base.runtime.state import file_key, replace_file, state_directory
+from requorum.base.user_input import input_files
 from requorum.hosts.system import files
 from requorum.inventory import backup_section, entries, kit_file, yaml_tree
 from requorum.inventory.backups import BackupSettings, Signing, StoreSettings
 from requorum.inventory.inventory import SCHEMA, Host, Inventory, from_tree
 from requorum.inventory.kit_file import Kit
-from requorum.runtime.state import file_key, replace_file, state_directory
-from requorum.user_input import input_files
 
 
 def to_document(inventory: Inventory, settings: BackupSettings) -> dict[str, Any]:

@@ -2,7 +2,7 @@
 
 from dataclasses import dataclass
 
-from requorum.user_input.input_files import OverLimit
+from requorum.base.user_input.input_files import OverLimit
 
 
 @dataclass(frozen=True, slots=True)

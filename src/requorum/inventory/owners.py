@@ -10,8 +10,8 @@ import pwd
 import stat
 from pathlib import Path
 
-from requorum.errors import Refused
-from requorum.shell.shellwords import quote
+from requorum.base.errors import Refused
+from requorum.base.shell.shellwords import quote
 
 
 def require_trusted(path: Path, option: str = "-i") -> None:

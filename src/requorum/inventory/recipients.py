@@ -3,9 +3,9 @@
 import re
 from pathlib import Path
 
-from requorum.errors import RequorumError
+from requorum.base.errors import RequorumError
+from requorum.base.user_input import input_files
 from requorum.inventory.backups import SECOND_KEY
-from requorum.user_input import input_files
 
 KEY = re.compile(
     r"age1[02-9ac-hj-np-z]{58}|age1[a-z0-9._+-]+1[02-9ac-hj-np-z]{20,}|ssh-(?:ed25519|rsa) [A-Za-z0-9+/]+=*(?: .*)?"

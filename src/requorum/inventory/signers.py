@@ -6,9 +6,9 @@ import os
 import re
 from pathlib import Path
 
-from requorum.errors import UsageError
+from requorum.base.errors import UsageError
+from requorum.base.user_input import input_files
 from requorum.inventory.backups import SECOND_KEY, Signing
-from requorum.user_input import input_files
 
 SIGNERS_VARIABLE, KEY_VARIABLE = "REQUORUM_SIGNERS", "REQUORUM_SIGNING_KEY"
 KEY_TYPE = "ssh-ed25519"

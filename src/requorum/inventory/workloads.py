@@ -9,11 +9,11 @@ from dataclasses import dataclass, replace
 from pathlib import Path
 from typing import Any
 
-from requorum.errors import UsageError
+from requorum.base.errors import UsageError
+from requorum.base.user_input import input_files
 from requorum.hosts.workload_target import Target
 from requorum.inventory import yaml_tree
 from requorum.inventory.fields import Field, Invalid
-from requorum.user_input import input_files
 
 KEYS = ("statefulset", "context", "kubeconfig", "container", "engine", "helper_image", "pod_overlay")
 ENGINES = ("docker", "podman")

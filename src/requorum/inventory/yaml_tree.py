@@ -13,10 +13,10 @@ from typing import Any
 
 import yaml
 
+from requorum.base.user_input import times_and_names
+from requorum.base.user_input.input_files import MAX_DEPTH, TOO_DEEP, Malformed, OverLimit
 from requorum.inventory import limits
 from requorum.inventory.fields import Keys, Unquoted, describe
-from requorum.user_input import times_and_names
-from requorum.user_input.input_files import MAX_DEPTH, TOO_DEEP, Malformed, OverLimit
 
 CORE = "tag:yaml.org,2002:"
 _LOADER = getattr(yaml, "CBaseLoader", yaml.BaseLoader)

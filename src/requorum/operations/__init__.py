@@ -25,8 +25,6 @@ For example, to survey a cluster and plan its recovery::
 import importlib
 from types import ModuleType
 
-from requorum.aliases import ALIASES
-
 MODULES = (
     "after_recovery",
     "check",
@@ -50,14 +48,8 @@ MODULES = (
     "recovery_stores",
     "regenerate",
     "replace",
-    "restore",
-    "restore_backup",
     "rollback",
     "runs",
-    "salvage",
-    "shutdown",
-    "shutdown_checks",
-    "startup",
     "status",
     "survey",
     "undo",
@@ -66,7 +58,7 @@ MODULES = (
 
 def __getattr__(name: str) -> ModuleType:
     """Import a submodule on first use, to keep startup fast."""
-    if name not in MODULES and f"operations.{name}" not in ALIASES:
+    if name not in MODULES:
         raise AttributeError(f"module {__name__!r} has no attribute {name!r}")
     return importlib.import_module(f"{__name__}.{name}")
 

@@ -12,32 +12,32 @@ from dataclasses import dataclass, replace
 from pathlib import Path
 from typing import TypeVar, cast
 
-from requorum.datafiles.files import files_of
-from requorum.errors import RequorumError, UsageError
-from requorum.evidence.backup_order import parse_time
+from requorum.base.errors import RequorumError, UsageError
+from requorum.base.messages.hint import Hint
+from requorum.base.messages.reasons import Reason, add_warnings, reasons_of
+from requorum.base.messages.suggestion import suggest
+from requorum.base.messages.warning_codes import WarningCode
+from requorum.base.runtime.polling import attempts
+from requorum.features.backups.for_runs import other_hosts
 from requorum.hosts import hook_process, interrupts
 from requorum.hosts.connection import Connections
 from requorum.inventory import find
 from requorum.inventory.hooks import CONTROL_PLANE, LOCAL, Hook
 from requorum.inventory.inventory import Inventory
-from requorum.messages.hint import Hint
-from requorum.messages.reasons import Reason, add_warnings, reasons_of
-from requorum.messages.suggestion import suggest
-from requorum.messages.warning_codes import WarningCode
 from requorum.operations import hosts
-from requorum.operations.backup import after_run
 from requorum.operations.hosts import ClusterAccess, HostSelection
 from requorum.operations.operator import Operator, ProgressObserver
-from requorum.operations.support import other_hosts
-from requorum.procedures.model import Plan, Step, StepKind
+from requorum.operations.support import after_run
+from requorum.plans.model import Plan, Step, StepKind
 from requorum.reports.hooks import HookResult, Hooks, HookState
 from requorum.reports.power import Startup
 from requorum.reports.runs import Recovery
-from requorum.run.hooks import journal as hooks_journal
-from requorum.run.hooks import preparation
-from requorum.run.state import journal as journals
-from requorum.run.state.journal import Journal
-from requorum.runtime.polling import attempts
+from requorum.runs.hooks import journal as hooks_journal
+from requorum.runs.hooks import preparation
+from requorum.runs.state import journal as journals
+from requorum.runs.state.journal import Journal
+from requorum.survey.datafiles.files import files_of
+from requorum.survey.evidence.backup_order import parse_time
 
 R = TypeVar("R", Recovery, Startup)
 READY_SECONDS = 120.0

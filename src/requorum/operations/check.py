@@ -6,35 +6,38 @@ import time
 from collections.abc import Iterator, Sequence
 from dataclasses import dataclass, replace
 
-from requorum.backups.freshness import BackupFreshness
-from requorum.datafiles.files import files_of
-from requorum.errors import RequorumError
-from requorum.evidence.model import Certificate, MemberEvidence, Survey, is_power_run
-from requorum.evidence.stores import StoreEvidence
+from requorum.base.errors import RequorumError
+from requorum.base.messages.phrases import join_names
+from requorum.features.backups.commands import monitor, v2_keys
+from requorum.features.backups.freshness import BackupFreshness
+from requorum.features.backups.reading.stored import StoredBackups
+from requorum.features.power import ups
+from requorum.features.power.plans import shutdown
 from requorum.hosts import launchers
 from requorum.hosts.connection import LocalConnection
 from requorum.hosts.parallel import Task, parallel_map
 from requorum.hosts.system import commands
 from requorum.inventory import hooks
-from requorum.messages.phrases import join_names
 from requorum.operations import ready, recovery_stores
 from requorum.operations import survey as surveys
-from requorum.operations.backup import monitor, v2_keys
+from requorum.operations.health import check as checks
+from requorum.operations.health import trends
+from requorum.operations.health.check import Check
 from requorum.operations.hosts import ClusterAccess
-from requorum.operations.support import cron, ups
+from requorum.operations.support import cron
 from requorum.operations.support.blockers import Blockers
-from requorum.procedures import authentication, shutdown
-from requorum.procedures.choices import Choices
-from requorum.procedures.replace import is_serving_voter
-from requorum.proof import access, trends
-from requorum.proof import check as checks
-from requorum.proof.actions import Answers, Situation
-from requorum.proof.check import Check
-from requorum.proof.prove import DataMismatch, Proof, compare
+from requorum.plans import authentication
+from requorum.plans.choices import Choices
+from requorum.plans.guidance.actions import Answers, Situation
+from requorum.plans.replace import is_serving_voter
 from requorum.reports.survey import SurveyAndVerdict
+from requorum.runs.verify import access
+from requorum.runs.verify.prove import DataMismatch, Proof, compare
+from requorum.survey.datafiles.files import files_of
+from requorum.survey.evidence.model import Certificate, MemberEvidence, Survey, is_power_run
+from requorum.survey.evidence.stores import StoreEvidence
 from requorum.survey.member.endpoint import Denied, Endpoint
 from requorum.survey.snapshots.disks import Disks
-from requorum.survey.snapshots.stored import StoredBackups
 from requorum.verdict.explain import renewal
 from requorum.verdict.model import Finding, Level
 
@@ -136,7 +139,7 @@ def _timer_findings(access: ClusterAccess, survey: Survey) -> Iterator[Finding]:
     """Report the installed backup timers that are stopped or failing."""
     if not access.inventory.backups.every:
         return
-    from requorum.operations.backup.schedule import status  # slow to import
+    from requorum.features.backups.commands.schedule import status  # slow to import
 
     for obstacle in status.obstacles(access, {member.host for member in survey.members if member.reachable}):
         text = f"the next scheduled backup may fail: {obstacle}"

@@ -9,16 +9,16 @@ from collections.abc import Sequence
 from dataclasses import dataclass, replace
 from pathlib import Path
 
+from requorum.base.errors import Refused, RequorumError, Unreachable, UsageError
+from requorum.base.messages import display_names
+from requorum.base.messages.hint import Hint
+from requorum.base.messages.phrases import join_names
+from requorum.base.messages.suggestion import Suggestion, suggest
+from requorum.base.shell.shellwords import quote, repeated
 from requorum.deployments import kinds
 from requorum.deployments.controlplane import components
 from requorum.deployments.run_names import is_power_run
-from requorum.errors import Refused, RequorumError, Unreachable, UsageError
-from requorum.evidence.model import Survey
 from requorum.hosts.system import cleanup, files
-from requorum.messages import display_names
-from requorum.messages.hint import Hint
-from requorum.messages.phrases import join_names
-from requorum.messages.suggestion import Suggestion, suggest
 from requorum.operations import cleanup_remains, hosts, recover
 from requorum.operations import survey as surveys
 from requorum.operations.cleanup_remains import NOT_REMOVED, Remains
@@ -26,22 +26,22 @@ from requorum.operations.hosts import ClusterAccess, HostSelection
 from requorum.operations.operator import Operator
 from requorum.operations.support import records, run_hosts
 from requorum.operations.support.blockers import run_age
-from requorum.procedures import recover as procedures_recover
-from requorum.procedures.model import Plan, snap_work_dir_of, stored_trees, wal_work_dir_of, work_dir_of
-from requorum.procedures.names import from_plans
+from requorum.plans import recover as procedures_recover
+from requorum.plans.model import Plan, snap_work_dir_of, stored_trees, wal_work_dir_of, work_dir_of
+from requorum.plans.names import from_plans
 from requorum.reports.runs import Cleaned, Cleanup, NotCleaned, Refusal
-from requorum.run.engine import hints, newer_data, rollback, superseded
-from requorum.run.engine.newer_data import NewerData
-from requorum.run.history import data_extent, run_order
-from requorum.run.history.data_extent import DataExtent
-from requorum.run.state import journal as journals
-from requorum.run.state import lock, takeover
-from requorum.run.state.journal import Journal
-from requorum.run.steps.common import pin_images, put_back_keys
-from requorum.run.steps.repair import change_address, renew_certificates, repair_files
-from requorum.run.support import leftover_fences, mirrors, other_clusters, stored_sources
-from requorum.run.support.context import Context
-from requorum.shell.shellwords import quote, repeated
+from requorum.runs.engine import hints, newer_data, rollback, superseded
+from requorum.runs.engine.newer_data import NewerData
+from requorum.runs.history import data_extent, run_order
+from requorum.runs.history.data_extent import DataExtent
+from requorum.runs.state import journal as journals
+from requorum.runs.state import lock, takeover
+from requorum.runs.state.journal import Journal
+from requorum.runs.steps.common import pin_images, put_back_keys
+from requorum.runs.steps.repair import change_address, renew_certificates, repair_files
+from requorum.runs.support import leftover_fences, mirrors, other_clusters, stored_sources
+from requorum.runs.support.context import Context
+from requorum.survey.evidence.model import Survey
 
 __all__ = ["DELETE_NEWER_FLAG", "clean_up", "clean_up_all"]
 

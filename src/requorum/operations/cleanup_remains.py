@@ -9,26 +9,26 @@ from collections.abc import Sequence
 from dataclasses import dataclass
 from pathlib import Path
 
+from requorum.base.errors import Refused, RequorumError
+from requorum.base.messages.hint import Hint
 from requorum.deployments import kinds
-from requorum.errors import Refused, RequorumError
-from requorum.evidence.model import MemberEvidence, Unknown
 from requorum.hosts.system import cleanup, files
-from requorum.messages.hint import Hint
 from requorum.operations import hosts
 from requorum.operations import survey as surveys
 from requorum.operations.hosts import ClusterAccess
 from requorum.operations.support import records, run_hosts
 from requorum.operations.support.blockers import Blockers
-from requorum.procedures import names
+from requorum.plans import names
 from requorum.reports.runs import Cleaned
 from requorum.reports.survey import SurveyAndVerdict
-from requorum.run.engine import newer_data
-from requorum.run.engine.newer_data import NewerData
-from requorum.run.history import data_extent, run_order
-from requorum.run.history.data_extent import Location
-from requorum.run.state import lock, traces
-from requorum.run.steps.common import pin_images
-from requorum.run.support import other_clusters
+from requorum.runs.engine import newer_data
+from requorum.runs.engine.newer_data import NewerData
+from requorum.runs.history import data_extent, run_order
+from requorum.runs.history.data_extent import Location
+from requorum.runs.state import lock, traces
+from requorum.runs.steps.common import pin_images
+from requorum.runs.support import other_clusters
+from requorum.survey.evidence.model import MemberEvidence, Unknown
 
 NOT_REMOVED = "nothing was removed"
 

@@ -5,9 +5,9 @@ from collections.abc import Callable, Mapping
 from dataclasses import dataclass, field
 from pathlib import Path
 
-from requorum.errors import UsageError
+from requorum.base.errors import UsageError
+from requorum.base.user_input import input_files
 from requorum.hosts.credentials import Credentials
-from requorum.user_input import input_files
 
 __all__ = ["MAX_PASSWORD_BYTES", "MAX_PEM_BYTES", "EtcdAuth", "read_password", "resolve"]
 

@@ -8,18 +8,18 @@ from typing import Any
 
 import msgspec
 
+from requorum.base.errors import RequorumError, UsageError
 from requorum.deployments import kinds
 from requorum.deployments.controlplane import components
-from requorum.errors import RequorumError, UsageError
 from requorum.hosts.connection import Connections
 from requorum.hosts.parallel import parallel_map
 from requorum.hosts.system import commands, files, systemd
-from requorum.kubernetes import redaction
 from requorum.operations import recover
 from requorum.operations.hosts import HostSelection
-from requorum.procedures.model import Plan, PlanMember, work_dir_of
-from requorum.run.history import key_names
-from requorum.run.state.journal import Journal
+from requorum.plans.model import Plan, PlanMember, work_dir_of
+from requorum.runs.history import key_names
+from requorum.runs.kubernetes import redaction
+from requorum.runs.state.journal import Journal
 from requorum.survey.member import status
 
 __all__ = ["MAX_LOG_LINES", "README", "EvidenceArchive", "collect"]

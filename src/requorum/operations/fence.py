@@ -7,28 +7,28 @@ from dataclasses import replace
 from functools import partial
 from pathlib import Path
 
+from requorum.base.errors import Locked, Refused, RequorumError, Unreachable, UsageError
+from requorum.base.messages.hint import Hint
+from requorum.base.shell.shellwords import quote
 from requorum.deployments import kinds, kubelet
 from requorum.deployments.controlplane import components
 from requorum.deployments.run_names import held_by, is_power_run
 from requorum.deployments.values import MANUAL_FENCE_PREFIX, is_plain_process
-from requorum.errors import Locked, Refused, RequorumError, Unreachable, UsageError
-from requorum.evidence.member_state import describe_not_examined
-from requorum.evidence.model import HostEvidence, MemberEvidence, Survey, Unknown
 from requorum.hosts.connection import Connection
 from requorum.hosts.parallel import parallel_map
 from requorum.hosts.system import files
-from requorum.messages.hint import Hint
 from requorum.operations import plan as plans
 from requorum.operations import survey as surveys
 from requorum.operations.hosts import ClusterAccess
 from requorum.operations.operator import Operator
 from requorum.operations.support.blockers import Blockers
-from requorum.procedures import gates
+from requorum.plans import gates
 from requorum.reports.runs import FenceRow, Fences
-from requorum.run.state import journal, lock, traces
-from requorum.run.steps.common import pin_images, start
-from requorum.run.support import leftover_fences
-from requorum.shell.shellwords import quote
+from requorum.runs.state import journal, lock, traces
+from requorum.runs.steps.common import pin_images, start
+from requorum.runs.support import leftover_fences
+from requorum.survey.evidence.member_state import describe_not_examined
+from requorum.survey.evidence.model import HostEvidence, MemberEvidence, Survey, Unknown
 from requorum.verdict.checks import refusals
 from requorum.verdict.checks.live_cluster import may_be_serving
 from requorum.verdict.cluster.wal_checks import is_running

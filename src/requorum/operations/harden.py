@@ -8,24 +8,25 @@ from collections.abc import Iterator
 from dataclasses import dataclass, replace
 from pathlib import Path
 
+from requorum.base.errors import Locked, Refused, RequorumError, StoppedMidway
+from requorum.base.messages.hint import Hint
+from requorum.base.messages.suggestion import suggest
+from requorum.base.runtime.polling import attempts
 from requorum.deployments import kinds, units
 from requorum.deployments.values import has_fixed_settings
-from requorum.errors import Locked, Refused, RequorumError, StoppedMidway
 from requorum.hosts.connection import Connection
 from requorum.hosts.system import processes
-from requorum.messages.hint import Hint
-from requorum.messages.suggestion import suggest
 from requorum.operations import plan as plans
 from requorum.operations import survey as surveys
+from requorum.operations.health import check, readiness
 from requorum.operations.hosts import ClusterAccess
 from requorum.operations.operator import Operator
-from requorum.procedures import recover
-from requorum.procedures.model import PlanMember
-from requorum.proof import check, prove, readiness
+from requorum.plans import recover
+from requorum.plans.model import PlanMember
 from requorum.reports.survey import SurveyAndVerdict
-from requorum.run.state import lock
-from requorum.run.support.context import member_directories
-from requorum.runtime.polling import attempts
+from requorum.runs.state import lock
+from requorum.runs.support.context import member_directories
+from requorum.runs.verify import prove
 from requorum.survey.member import binaries, health
 from requorum.verdict.checks import refusals, settings
 

@@ -1,14 +1,14 @@
 """Run the failed or pending after-recovery hooks of a finished run."""
 
-from requorum.errors import UsageError
+from requorum.base.errors import UsageError
 from requorum.inventory.hooks import ANSIBLE_VARIABLE, KEY
 from requorum.operations import after_recovery, hosts
 from requorum.operations.hosts import HostSelection
 from requorum.operations.operator import Operator
 from requorum.reports.hooks import Hooks
-from requorum.run.hooks import journal
-from requorum.run.state import journal as journals
-from requorum.run.state import takeover
+from requorum.runs.hooks import journal
+from requorum.runs.state import journal as journals
+from requorum.runs.state import takeover
 
 __all__ = ["run_hooks"]
 

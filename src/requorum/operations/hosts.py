@@ -8,31 +8,30 @@ from dataclasses import dataclass, field, replace
 from pathlib import Path
 from typing import TYPE_CHECKING
 
-from requorum.backups import file_names
-from requorum.datafiles.files import DataFiles, files_of
-from requorum.datafiles.unpacking.names import without_suffix
+from requorum.base.errors import RequorumError, Unreachable, UsageError
+from requorum.base.messages.long_lists import abridged
+from requorum.base.runtime.polling import attempts
+from requorum.base.shell.shellwords import quote
 from requorum.deployments.values import is_plain_process
-from requorum.errors import RequorumError, Unreachable, UsageError
-from requorum.etcd import binaries
-from requorum.etcd.binaries import Binaries
 from requorum.hosts.connection import Connections
+from requorum.hosts.etcd_programs import binaries
+from requorum.hosts.etcd_programs.binaries import Binaries
 from requorum.hosts.location import parse_location
 from requorum.hosts.parallel import parallel_map
 from requorum.hosts.ssh import client, known_hosts
 from requorum.hosts.ssh.address import Address
 from requorum.hosts.system import capabilities, net
 from requorum.hosts.system.commands import PATH
-from requorum.inventory import find, kit_inventory
+from requorum.inventory import file_names, find, kit_inventory
 from requorum.inventory.inventory import BACKUPS_ONLY, Inventory
 from requorum.inventory.workloads import WorkloadSelection
-from requorum.messages.long_lists import abridged
 from requorum.operations import recovery_stores
 from requorum.operations.credentials import EtcdAuth, resolve
-from requorum.runtime.polling import attempts
-from requorum.shell.shellwords import quote
+from requorum.survey.datafiles.files import DataFiles, files_of
+from requorum.survey.datafiles.unpacking.names import without_suffix
 
 if TYPE_CHECKING:  # deferred, so that connecting to the hosts can start sooner
-    from requorum.procedures.model import Plan
+    from requorum.plans.model import Plan
 
 __all__ = [
     "ALL",

@@ -7,18 +7,18 @@ from typing import Any
 
 import msgspec
 
-from requorum.datafiles.copies import map_strings
-from requorum.datafiles.files import DataFiles
-from requorum.errors import RequorumError
-from requorum.etcdfiles import datadir
-from requorum.etcdfiles.faults import EtcdFileError
-from requorum.etcdfiles.raft import snapfile
-from requorum.etcdfiles.wal import waldir
-from requorum.etcdfiles.wal.waldir import Log
-from requorum.evidence.model import DbEvidence, Fault, LogEvidence, Unknown
+from requorum.base.errors import RequorumError
+from requorum.etcd import datadir
+from requorum.etcd.faults import EtcdFileError
+from requorum.etcd.raft import snapfile
+from requorum.etcd.wal import waldir
+from requorum.etcd.wal.waldir import Log
 from requorum.hosts.connection import LocalConnection
 from requorum.operations.hosts import HostSelection
 from requorum.operations.support.inputs import open_inputs
+from requorum.survey.datafiles.copies import map_strings
+from requorum.survey.datafiles.files import DataFiles
+from requorum.survey.evidence.model import DbEvidence, Fault, LogEvidence, Unknown
 from requorum.survey.readers import data_dir, wal
 
 __all__ = ["MAX_LISTED", "inspect"]

@@ -8,27 +8,27 @@ import contextlib
 from collections.abc import Callable
 from dataclasses import replace
 
+from requorum.base.errors import RequorumError, StoppedMidway, Unreachable, UsageError
+from requorum.base.messages.hint import Hint
+from requorum.base.messages.reasons import Reason, add_warnings, reasons_of
+from requorum.base.messages.suggestion import suggest
+from requorum.base.runtime.polling import attempts
 from requorum.deployments.controlplane import components, readiness
-from requorum.errors import RequorumError, StoppedMidway, Unreachable, UsageError
 from requorum.etcd import output
-from requorum.evidence.model import Survey
 from requorum.hosts.system import files
-from requorum.messages.hint import Hint
-from requorum.messages.reasons import Reason, add_warnings, reasons_of
-from requorum.messages.suggestion import suggest
 from requorum.operations import check
 from requorum.operations import survey as surveys
 from requorum.operations.hosts import ClusterAccess
 from requorum.operations.operator import Operator
 from requorum.operations.support import kubeadm_join
-from requorum.procedures import join as joining
-from requorum.procedures import names, planning, rejoin
-from requorum.procedures.join import JoinPlan
-from requorum.proof import prove
+from requorum.plans import join as joining
+from requorum.plans import names, planning, rejoin
+from requorum.plans.join import JoinPlan
 from requorum.reports.join import Join
-from requorum.run.state import lock, traces
-from requorum.run.support.member_api import CHANGE_RETRY_SECONDS
-from requorum.runtime.polling import attempts
+from requorum.runs.state import lock, traces
+from requorum.runs.support.member_api import CHANGE_RETRY_SECONDS
+from requorum.runs.verify import prove
+from requorum.survey.evidence.model import Survey
 from requorum.survey.member import locating
 from requorum.verdict.checks import refusals
 

@@ -12,35 +12,35 @@ from dataclasses import replace
 from functools import partial
 from pathlib import Path
 
+from requorum.base.errors import Refused, RequorumError, StoppedMidway
+from requorum.base.messages.hint import Hint, join_hints
+from requorum.base.messages.reasons import Reason, add_warnings, reasons_of, with_warnings
+from requorum.base.messages.suggestion import suggest
+from requorum.base.runtime.polling import attempts, wait_until
+from requorum.base.shell import shellwords
+from requorum.base.shell.shellwords import operands
 from requorum.deployments import kinds, probes
-from requorum.errors import Refused, RequorumError, StoppedMidway
-from requorum.etcd import versions
-from requorum.etcdfiles import datadir
-from requorum.etcdfiles.faults import EtcdFileError
-from requorum.etcdfiles.mvcc.usage import Usage
-from requorum.evidence.model import Survey
+from requorum.etcd import datadir, versions
+from requorum.etcd.faults import EtcdFileError
+from requorum.etcd.mvcc.usage import Usage
+from requorum.features.power.plans import shutdown
 from requorum.hosts.parallel import parallel_map
 from requorum.hosts.system import processes
 from requorum.hosts.timeouts import timeout_for_size
-from requorum.messages.hint import Hint, join_hints
-from requorum.messages.reasons import Reason, add_warnings, reasons_of, with_warnings
-from requorum.messages.suggestion import suggest
 from requorum.operations import check
 from requorum.operations import survey as surveys
 from requorum.operations.hosts import ClusterAccess
 from requorum.operations.operator import Operator
-from requorum.procedures import recover, shutdown
-from requorum.procedures.model import PlanMember
-from requorum.proof import alarms, prove
-from requorum.proof.prove import Proof
+from requorum.plans import recover
+from requorum.plans.model import PlanMember
 from requorum.reports.power import DbSize, Maintenance, MaintenanceAction
 from requorum.reports.survey import SurveyAndVerdict
-from requorum.run.state import lock, traces
-from requorum.run.support import nospace
-from requorum.run.support.context import member_directories
-from requorum.runtime.polling import attempts, wait_until
-from requorum.shell import shellwords
-from requorum.shell.shellwords import operands
+from requorum.runs.state import lock, traces
+from requorum.runs.support import nospace
+from requorum.runs.support.context import member_directories
+from requorum.runs.verify import alarms, prove
+from requorum.runs.verify.prove import Proof
+from requorum.survey.evidence.model import Survey
 from requorum.survey.member import binaries, health
 from requorum.survey.member.endpoint import Endpoint
 from requorum.survey.readers import data_dir

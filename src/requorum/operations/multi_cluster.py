@@ -7,18 +7,18 @@ cluster is serving.
 import contextlib
 from collections.abc import Callable, Iterator, Sequence
 
-from requorum.errors import Refused, RequorumError, StoppedMidway
-from requorum.messages.hint import Hint, join_hints
-from requorum.messages.suggestion import suggest
+from requorum.base.errors import Refused, RequorumError, StoppedMidway
+from requorum.base.messages.hint import Hint, join_hints
+from requorum.base.messages.suggestion import suggest
+from requorum.base.shell.shellwords import quote
 from requorum.operations import after_recovery, recover
 from requorum.operations import plan as plans
 from requorum.operations.hosts import ClusterAccess, HostSelection
 from requorum.operations.operator import Operator
-from requorum.procedures.gates import NothingToRecover
+from requorum.plans.gates import NothingToRecover
 from requorum.reports.runs import Recovery
-from requorum.run.engine import hints
-from requorum.run.state.journal import Journal
-from requorum.shell.shellwords import quote
+from requorum.runs.engine import hints
+from requorum.runs.state.journal import Journal
 
 
 def recover_all(

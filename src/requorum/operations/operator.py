@@ -8,11 +8,11 @@ from contextlib import AbstractContextManager, nullcontext
 from dataclasses import dataclass
 from typing import Protocol
 
-from requorum.errors import Refused
-from requorum.procedures import outage
-from requorum.procedures.model import Plan, Step
+from requorum.base.errors import Refused
+from requorum.base.shell.shellwords import quote
+from requorum.plans import outage
+from requorum.plans.model import Plan, Step
 from requorum.reports.plan import PlanReport
-from requorum.shell.shellwords import quote
 
 __all__ = ["NullObserver", "Operator", "ProgressObserver"]
 

@@ -8,23 +8,22 @@ from pathlib import Path
 
 import msgspec
 
-from requorum.datafiles.files import files_of
+from requorum.base.errors import Refused, RequorumError, UsageError
+from requorum.base.messages.hint import Hint, join_hints
+from requorum.base.messages.reasons import add_warnings
+from requorum.base.messages.suggestion import suggest
+from requorum.base.shell.shellwords import quote
+from requorum.base.user_input.output_files import exists_error, require_new_file
 from requorum.deployments import kinds
-from requorum.errors import Refused, RequorumError, UsageError
-from requorum.evidence import codec
-from requorum.evidence.model import Peer, Survey
-from requorum.evidence.store_search import StoreSearch
+from requorum.features.backups.for_runs import expected_encryption
 from requorum.hosts.system import files
-from requorum.messages.hint import Hint, join_hints
-from requorum.messages.reasons import add_warnings
-from requorum.messages.suggestion import suggest
 from requorum.operations import recovery_stores
 from requorum.operations import survey as surveys
 from requorum.operations.hosts import ClusterAccess
-from requorum.operations.support import expected_encryption, unused_snapshots
+from requorum.operations.support import unused_snapshots
 from requorum.operations.support.blockers import Blockers
 from requorum.operations.support.probes import first_response
-from requorum.procedures import (
+from requorum.plans import (
     gates,
     key_files,
     leased_keys,
@@ -36,22 +35,25 @@ from requorum.procedures import (
     repaired_survey,
     stored_backups,
 )
-from requorum.procedures import repairs as host_repairs
-from requorum.procedures.choices import Choices
-from requorum.procedures.gates import NothingToRecover
-from requorum.procedures.model import Plan, stages_early
-from requorum.proof import access, next_step
-from requorum.proof.actions import Answers, Run, Situation
+from requorum.plans import repairs as host_repairs
+from requorum.plans.choices import Choices
+from requorum.plans.gates import NothingToRecover
+from requorum.plans.guidance import next_step
+from requorum.plans.guidance.actions import Answers, Run, Situation
+from requorum.plans.model import Plan, stages_early
 from requorum.reports.plan import PlanReport
 from requorum.reports.survey import SurveyAndVerdict
-from requorum.run.engine import runbook
-from requorum.run.hooks import journal
-from requorum.run.state import journal as journals
-from requorum.run.steps.common import resurvey
-from requorum.run.support import disk_probe, lease_check, lost_writes
-from requorum.shell.shellwords import quote
+from requorum.runs.engine import runbook
+from requorum.runs.hooks import journal
+from requorum.runs.state import journal as journals
+from requorum.runs.steps.common import resurvey
+from requorum.runs.support import disk_probe, lease_check, lost_writes
+from requorum.runs.verify import access
+from requorum.survey.datafiles.files import files_of
+from requorum.survey.evidence import codec
+from requorum.survey.evidence.model import Peer, Survey
+from requorum.survey.evidence.store_search import StoreSearch
 from requorum.survey.snapshots.disks import Disks
-from requorum.user_input.output_files import exists_error, require_new_file
 from requorum.verdict.model import REBUILD, START_AS_IS
 
 __all__ = [
@@ -250,8 +252,8 @@ def with_key_files(
         if replace_roots:
             raise UsageError("--replace-keys needs the backups' private key", hint="add `--identity FILE`")
         return judged, key_files.Repairs()
-    from requorum.operations.support import saved_keys  # these are slow to import
-    from requorum.survey.snapshots.stored import StoredBackups
+    from requorum.features.backups.for_runs import saved_keys  # these are slow to import
+    from requorum.features.backups.reading.stored import StoredBackups
 
     repairs = saved_keys.find(
         data, survey, search, without, restoring=restoring, restored=restored, replace_roots=replace_roots

@@ -10,11 +10,13 @@ from pathlib import Path
 
 import msgspec
 
-from requorum.datafiles.copies import NO_SPACE_HINT
+from requorum.base.errors import RequorumError
+from requorum.base.runtime.state import state_directory
+from requorum.base.serialization import decoding
+from requorum.base.shell.shellwords import quote
 from requorum.deployments import kinds, kubelet, surroundings
 from requorum.deployments.workload.driver import NotPaused
-from requorum.errors import RequorumError
-from requorum.evidence.model import HostEvidence, MemberEvidence, Survey
+from requorum.features.backups.commands import monitor, restore_time
 from requorum.hosts.connection import SUDO_UNRESOLVED, Connection
 from requorum.hosts.parallel import parallel_map
 from requorum.hosts.ssh import client
@@ -23,21 +25,20 @@ from requorum.inventory.inventory import Inventory
 from requorum.operations import plan as plans
 from requorum.operations import recovery_stores
 from requorum.operations import survey as surveys
-from requorum.operations.backup import monitor, restore_time
+from requorum.operations.health import backup_age, check, readiness
+from requorum.operations.health.readiness import CheckResult
 from requorum.operations.hosts import ClusterAccess, unreachable_hint
-from requorum.procedures import outage, recover
-from requorum.procedures.authentication import user_store
-from requorum.procedures.model import PlanMember
-from requorum.proof import access, backup_age, check, readiness
-from requorum.proof.readiness import CheckResult
+from requorum.plans import outage, recover
+from requorum.plans.authentication import user_store
+from requorum.plans.model import PlanMember
 from requorum.reports.ready import Ready, ReadyHost
-from requorum.run import manual_recovery
-from requorum.run.state.journal import current_operator
-from requorum.run.support import disk_probe
-from requorum.runtime.state import state_directory
-from requorum.serialization import decoding
-from requorum.shell.shellwords import quote
+from requorum.runs import manual_recovery
+from requorum.runs.state.journal import current_operator
+from requorum.runs.support import disk_probe
+from requorum.runs.verify import access
 from requorum.survey import gather
+from requorum.survey.datafiles.copies import NO_SPACE_HINT
+from requorum.survey.evidence.model import HostEvidence, MemberEvidence, Survey
 from requorum.verdict.decide import decide
 from requorum.verdict.model import Finding
 

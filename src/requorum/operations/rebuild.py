@@ -6,37 +6,37 @@ from collections.abc import Sequence
 from dataclasses import replace
 from pathlib import Path
 
-from requorum.datafiles.files import DataFiles, is_in_use
-from requorum.distributions import detect
-from requorum.errors import Refused, RequorumError, UsageError
-from requorum.etcd.binaries import Binaries
-from requorum.etcdfiles.mvcc import dbfile
-from requorum.evidence.model import SnapshotEvidence, Survey
+from requorum.base.errors import Refused, RequorumError, UsageError
+from requorum.base.messages.reasons import Reason, with_warnings
+from requorum.base.runtime import private_dirs
+from requorum.base.shell.shellwords import quote
+from requorum.base.user_input import output_files
+from requorum.deployments.distributions import detect
+from requorum.etcd.mvcc import dbfile
 from requorum.hosts.connection import LocalConnection
+from requorum.hosts.etcd_programs.binaries import Binaries
 from requorum.hosts.location import Location
-from requorum.messages.reasons import Reason, with_warnings
 from requorum.operations import survey as surveys
 from requorum.operations.hosts import HostSelection, find_binaries
 from requorum.operations.support import rebuild_for
 from requorum.operations.support.inputs import exists, open_inputs
-from requorum.procedures import gates
-from requorum.procedures.recover import seen_revision_warning, unproven_warning
+from requorum.plans import gates
+from requorum.plans.recover import seen_revision_warning, unproven_warning
 from requorum.reports.rebuild import Rebuild, RebuildResult
 from requorum.reports.survey import SurveyAndVerdict
-from requorum.run.steps.common.resurvey import reference_members
-from requorum.runtime import private_dirs
-from requorum.shell.shellwords import quote
+from requorum.runs.steps.common.resurvey import reference_members
+from requorum.runs.workbench import audit, build
+from requorum.runs.workbench.audit import Audit
+from requorum.runs.workbench.build import WalPart
+from requorum.runs.workbench.recipes import recipe_of
 from requorum.survey.compare import merge
-from requorum.user_input import output_files
+from requorum.survey.datafiles.files import DataFiles, is_in_use
+from requorum.survey.evidence.model import SnapshotEvidence, Survey
 from requorum.verdict import codes, model
 from requorum.verdict.checks import leftovers
 from requorum.verdict.decide import decide
 from requorum.verdict.explain import salvage
 from requorum.verdict.model import Source, Verdict
-from requorum.workbench import audit, build
-from requorum.workbench.audit import Audit
-from requorum.workbench.build import WalPart
-from requorum.workbench.recipes import recipe_of
 
 __all__ = ["rebuild"]
 

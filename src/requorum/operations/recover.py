@@ -8,46 +8,46 @@ from dataclasses import replace
 
 import msgspec
 
-from requorum.datafiles.files import files_of
+from requorum.base.errors import Refused, RequorumError, StoppedMidway, Unreachable, UsageError
+from requorum.base.messages.hint import Hint, join_hints
+from requorum.base.messages.reasons import Reason, merged, reasons_of, with_warnings
+from requorum.base.messages.suggestion import suggest
+from requorum.base.runtime.state import state_directory
 from requorum.deployments.run_names import is_power_run
-from requorum.errors import Refused, RequorumError, StoppedMidway, Unreachable, UsageError
-from requorum.etcd.binaries import Binaries
-from requorum.evidence.model import Survey
 from requorum.hosts.connection import Connections, LocalConnection
+from requorum.hosts.etcd_programs.binaries import Binaries
 from requorum.hosts.system import files
-from requorum.messages.hint import Hint, join_hints
-from requorum.messages.reasons import Reason, merged, reasons_of, with_warnings
-from requorum.messages.suggestion import suggest
 from requorum.operations import after_recovery, hosts
 from requorum.operations import plan as plans
 from requorum.operations.hosts import ClusterAccess, HostSelection
 from requorum.operations.operator import Operator
 from requorum.operations.support import lost_source, restart_offer, restore_run, run_hosts, unused_snapshots
 from requorum.operations.support.blockers import Blockers
-from requorum.procedures import leased_keys, repaired_survey
-from requorum.procedures.model import Plan
-from requorum.procedures.names import from_plan
-from requorum.procedures.regressions import find_regressions
-from requorum.proof import access
-from requorum.proof.prove import Proof
+from requorum.plans import leased_keys, repaired_survey
+from requorum.plans.model import Plan
+from requorum.plans.names import from_plan
+from requorum.plans.regressions import find_regressions
 from requorum.reports.plan import PlanReport
 from requorum.reports.runs import LeftFenced, Recovery, Snapshot
 from requorum.reports.survey import SurveyAndVerdict
-from requorum.run.engine import execute, hints, precheck, runbook
-from requorum.run.history.data_extent import Location
-from requorum.run.hooks.journal import remember_inventory, without_commands
-from requorum.run.state import journal as journals
-from requorum.run.state import lock, takeover
-from requorum.run.state.journal import Journal
-from requorum.run.steps import hand_back
-from requorum.run.steps.common import finish_snapshot, pin_images, put_back_keys, resurvey, set_aside, start_services
-from requorum.run.steps.repair import update_cluster
-from requorum.run.steps.replace import rejoin
-from requorum.run.steps.restore import drop_leased_keys as drop_step
-from requorum.run.steps.restore import stage
-from requorum.run.support import disk_probe, live_guard, member_api
-from requorum.run.support.context import Context
-from requorum.runtime.state import state_directory
+from requorum.runs.engine import execute, hints, precheck, runbook
+from requorum.runs.history.data_extent import Location
+from requorum.runs.hooks.journal import remember_inventory, without_commands
+from requorum.runs.state import journal as journals
+from requorum.runs.state import lock, takeover
+from requorum.runs.state.journal import Journal
+from requorum.runs.steps import hand_back
+from requorum.runs.steps.common import finish_snapshot, pin_images, put_back_keys, resurvey, set_aside, start_services
+from requorum.runs.steps.repair import update_cluster
+from requorum.runs.steps.replace import rejoin
+from requorum.runs.steps.restore import drop_leased_keys as drop_step
+from requorum.runs.steps.restore import stage
+from requorum.runs.support import disk_probe, live_guard, member_api
+from requorum.runs.support.context import Context
+from requorum.runs.verify import access
+from requorum.runs.verify.prove import Proof
+from requorum.survey.datafiles.files import files_of
+from requorum.survey.evidence.model import Survey
 from requorum.verdict.checks import refusals
 
 __all__ = [

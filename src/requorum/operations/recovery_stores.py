@@ -6,20 +6,20 @@ from dataclasses import replace
 from pathlib import Path
 from typing import TYPE_CHECKING
 
-from requorum.errors import UsageError
-from requorum.evidence.store_search import StoreSearch
+from requorum.base.errors import UsageError
+from requorum.base.runtime.state import default_store_directory
 from requorum.inventory.backups import Signing, StoreSettings, parse_store
 from requorum.inventory.inventory import Inventory, other_clusters
-from requorum.runtime.state import default_store_directory
+from requorum.survey.evidence.store_search import StoreSearch
 
 if TYPE_CHECKING:
-    from requorum.evidence.model import Survey
+    from requorum.survey.evidence.model import Survey
 
 
 def search_for(inventory: Inventory, urls: Sequence[str]) -> StoreSearch:
     """Return the search of every known store. Invalid settings are reported in it, because they must not block."""
-    from requorum.run.state import journal as journals  # these are slow to import
-    from requorum.run.state import own_restores
+    from requorum.runs.state import journal as journals  # these are slow to import
+    from requorum.runs.state import own_restores
 
     stores = known(inventory.backups.stores, urls, inventory.backups.signing)
     return StoreSearch(

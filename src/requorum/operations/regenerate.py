@@ -10,31 +10,31 @@ from dataclasses import replace
 from pathlib import Path
 from urllib.parse import urlsplit
 
-from requorum.datafiles import workspace
-from requorum.datafiles.files import files_of
+from requorum.base.errors import Refused, RequorumError, StoppedMidway
+from requorum.base.messages.hint import Hint
+from requorum.base.messages.phrases import join_names
+from requorum.base.messages.reasons import Reason, add_warnings
+from requorum.base.messages.suggestion import suggest
 from requorum.deployments import kubelet, parked_manifests
 from requorum.deployments.staticpod import supervision
-from requorum.errors import Refused, RequorumError, StoppedMidway
-from requorum.evidence.kubeadm import KUBELET, KUBELET_CONF, ROOT, HostRepair, Installation, Lifetime, Reissue
-from requorum.evidence.model import Survey, as_static_pod
 from requorum.hosts.connection import Connection
 from requorum.hosts.system import files, kubeadm_files, systemd
-from requorum.kubernetes.storage.fields import Object, mapping, text
-from requorum.messages.hint import Hint
-from requorum.messages.phrases import join_names
-from requorum.messages.reasons import Reason, add_warnings
-from requorum.messages.suggestion import suggest
 from requorum.operations import survey as surveys
 from requorum.operations.hosts import ClusterAccess
 from requorum.operations.operator import Operator
 from requorum.operations.support import file_origins
 from requorum.operations.support.file_origins import Origin
 from requorum.operations.support.stored_settings import StoredSettings
-from requorum.procedures import repairs
+from requorum.plans import repairs
 from requorum.reports.regenerate import RegeneratedFile, Regeneration
 from requorum.reports.survey import SurveyAndVerdict
-from requorum.run.support import kubeadm_phases, replaced_files
-from requorum.run.support.replaced_files import File
+from requorum.runs.support import kubeadm_phases, replaced_files
+from requorum.runs.support.replaced_files import File
+from requorum.survey.datafiles import workspace
+from requorum.survey.datafiles.files import files_of
+from requorum.survey.evidence.kubeadm import KUBELET, KUBELET_CONF, ROOT, HostRepair, Installation, Lifetime, Reissue
+from requorum.survey.evidence.model import Survey, as_static_pod
+from requorum.survey.kubernetes.fields import Object, mapping, text
 from requorum.survey.member import kubeadm
 from requorum.survey.readers import node_files
 from requorum.verdict.checks import certificates, node, refusals

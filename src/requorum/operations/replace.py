@@ -8,13 +8,13 @@ from requorum.operations import survey as surveys
 from requorum.operations.hosts import ClusterAccess
 from requorum.operations.operator import Operator
 from requorum.operations.support.blockers import Blockers
-from requorum.procedures import names
-from requorum.procedures.replace import is_serving_voter, replace_plan, resolve_member
+from requorum.plans import names
+from requorum.plans.replace import is_serving_voter, replace_plan, resolve_member
 from requorum.reports.plan import PlanReport
 from requorum.reports.runs import Recovery
 from requorum.reports.survey import SurveyAndVerdict
-from requorum.run.engine import runbook
-from requorum.run.support import live_guard
+from requorum.runs.engine import runbook
+from requorum.runs.support import live_guard
 from requorum.verdict.checks import refusals
 
 __all__ = ["plan_replacement", "replace"]

@@ -8,31 +8,31 @@ from dataclasses import replace
 from functools import partial
 from pathlib import Path
 
+from requorum.base.errors import Locked, Refused, RequorumError, UsageError
+from requorum.base.runtime.state import state_directory
+from requorum.base.shell import shellwords
 from requorum.deployments import kinds
 from requorum.deployments.values import MANUAL_FENCE_PREFIX
-from requorum.errors import Locked, Refused, RequorumError, UsageError
-from requorum.etcdfiles import datadir
-from requorum.history.losses.model import LostWrites, suffix
+from requorum.etcd import datadir
 from requorum.hosts.parallel import parallel_map
 from requorum.hosts.system import files, net
 from requorum.operations import hosts, recover
-from requorum.operations.backup import after_run
 from requorum.operations.hosts import HostSelection
 from requorum.operations.operator import Operator
-from requorum.procedures.model import PlanMember, stored_trees, work_dir_of
+from requorum.operations.support import after_run
+from requorum.plans.losses import LostWrites, suffix
+from requorum.plans.model import PlanMember, stored_trees, work_dir_of
 from requorum.reports.runs import IncompleteHost, LeftFenced, Refusal, Rollback, RollbackPreview
-from requorum.run.engine import hints, rollback_preview, staging, strays, superseded
-from requorum.run.engine import rollback as rollback_run
-from requorum.run.history import data_extent, run_order, writes
-from requorum.run.history.data_extent import DataExtent
-from requorum.run.history.writes import Count
-from requorum.run.state import journal as journals
-from requorum.run.state import lock
-from requorum.run.state.journal import Journal
-from requorum.run.support import member_api
-from requorum.run.support.context import Context
-from requorum.runtime.state import state_directory
-from requorum.shell import shellwords
+from requorum.runs.engine import hints, rollback_preview, staging, strays, superseded
+from requorum.runs.engine import rollback as rollback_run
+from requorum.runs.history import data_extent, run_order, writes
+from requorum.runs.history.data_extent import DataExtent
+from requorum.runs.history.writes import Count
+from requorum.runs.state import journal as journals
+from requorum.runs.state import lock
+from requorum.runs.state.journal import Journal
+from requorum.runs.support import member_api
+from requorum.runs.support.context import Context
 from requorum.survey.readers import leftovers
 from requorum.verdict.checks.leftovers import displaced_refusal
 

@@ -4,16 +4,16 @@ import contextlib
 from dataclasses import replace
 from functools import partial
 
-from requorum.errors import RequorumError
+from requorum.base.errors import RequorumError
 from requorum.hosts.parallel import parallel_map
 from requorum.operations import hosts
 from requorum.operations.cleanup import clean_up
 from requorum.operations.hosts import HostSelection
 from requorum.operations.support import records, run_hosts
 from requorum.reports.runs import Cleaned, RunOnHosts, Runs
-from requorum.run.state import journal as journals
-from requorum.run.state import takeover
-from requorum.run.state.journal import Journal
+from requorum.runs.state import journal as journals
+from requorum.runs.state import takeover
+from requorum.runs.state.journal import Journal
 
 __all__ = ["Cleaned", "clean_up", "known"]
 

@@ -6,26 +6,26 @@ import typing
 from collections.abc import Collection, Iterator, Sequence
 from dataclasses import dataclass, field
 
+from requorum.base.errors import RequorumError, UsageError
+from requorum.base.shell import shellwords
 from requorum.deployments import surroundings
 from requorum.deployments.run_names import held_by
 from requorum.deployments.values import MANUAL_FENCE_PREFIX
-from requorum.errors import RequorumError, UsageError
-from requorum.evidence.model import HostEvidence, Unknown
+from requorum.features.objects.commands import kept
 from requorum.hosts.parallel import parallel_map
 from requorum.hosts.system import cleanup
 from requorum.operations import survey as surveys
 from requorum.operations.hosts import ClusterAccess
-from requorum.operations.objects import kept
 from requorum.operations.support.blockers import Blockers, run_age
 from requorum.reports.runs import IncompleteHost
 from requorum.reports.status import Item, ItemKind, Status
-from requorum.run.history import run_order
-from requorum.run.hooks import journal as hooks_journal
-from requorum.run.state import journal as journals
-from requorum.run.state import traces
-from requorum.run.state.journal import Journal
-from requorum.run.state.traces import Entry
-from requorum.shell import shellwords
+from requorum.runs.history import run_order
+from requorum.runs.hooks import journal as hooks_journal
+from requorum.runs.state import journal as journals
+from requorum.runs.state import traces
+from requorum.runs.state.journal import Journal
+from requorum.runs.state.traces import Entry
+from requorum.survey.evidence.model import HostEvidence, Unknown
 from requorum.verdict.explain import rolled_back
 
 __all__ = ["status"]

@@ -4,30 +4,30 @@ from collections.abc import Sequence
 from dataclasses import replace
 from pathlib import Path
 
-from requorum.datafiles import layouts, workspace
-from requorum.datafiles.files import DataFiles, files_of
-from requorum.distributions import detect
-from requorum.errors import Refused, Unreachable, UsageError
-from requorum.etcd.binaries import Binaries
-from requorum.evidence import codec, source_ids
-from requorum.evidence.model import OffHost, Survey, Unknown
-from requorum.evidence.store_search import StoreSearch
+from requorum.base.errors import Refused, Unreachable, UsageError
+from requorum.deployments.distributions import detect
+from requorum.hosts.etcd_programs.binaries import Binaries
 from requorum.hosts.location import Location, origin_of
 from requorum.operations import hosts, recovery_stores
 from requorum.operations.hosts import ClusterAccess, HostSelection
 from requorum.operations.support import inputs
 from requorum.operations.support.inputs import NamedInputs
-from requorum.procedures import names
-from requorum.procedures.choices import Choices
+from requorum.plans import names
+from requorum.plans.choices import Choices
 from requorum.reports.survey import SurveyAndVerdict
-from requorum.run.state import own_restores
+from requorum.runs.state import own_restores
+from requorum.runs.support.salvaged import with_salvaged_dbs
 from requorum.survey import gather
+from requorum.survey.datafiles import layouts, workspace
+from requorum.survey.datafiles.files import DataFiles, files_of
+from requorum.survey.evidence import codec, source_ids
+from requorum.survey.evidence.model import OffHost, Survey, Unknown
+from requorum.survey.evidence.store_search import StoreSearch
 from requorum.survey.readers import backups
 from requorum.verdict.checks import leftovers
 from requorum.verdict.checks.live_cluster import crashed_on_unread_files
 from requorum.verdict.decide import decide
 from requorum.verdict.start_checks import RECORDED_REVISION
-from requorum.workbench.salvaged import with_salvaged_dbs
 
 __all__ = [
     "assess",
@@ -263,7 +263,9 @@ def survey_hosts(
 
 def _resolve_backup(access: ClusterAccess, name: str) -> str:
     """Return the ``NAME/ID`` of a stored backup. A full one is kept, so that a survey can report why it is missing."""
-    from requorum.run import backup_names  # imported late, because few surveys name a stored backup
+    from requorum.features.backups.reading import (
+        backup_names,  # imported late, because few surveys name a stored backup
+    )
 
     if origin_of(name) == "stored-backup":
         return name

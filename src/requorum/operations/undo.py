@@ -9,24 +9,24 @@ from collections.abc import Sequence
 from dataclasses import replace
 from functools import partial
 
-from requorum.errors import NoSource, Refused, RequorumError, UsageError
-from requorum.evidence import source_ids
-from requorum.messages.hint import Hint
-from requorum.messages.reasons import Reason, add_warnings
-from requorum.messages.suggestion import suggest
+from requorum.base.errors import NoSource, Refused, RequorumError, UsageError
+from requorum.base.messages.hint import Hint
+from requorum.base.messages.reasons import Reason, add_warnings
+from requorum.base.messages.suggestion import suggest
 from requorum.operations import recover
 from requorum.operations.hosts import HostSelection
 from requorum.operations.operator import Operator
 from requorum.operations.support import run_hosts
-from requorum.procedures.obstacles import Obstructed
+from requorum.plans.obstacles import Obstructed
 from requorum.reports.runs import Recovery
-from requorum.run.engine import hints, newer_data
-from requorum.run.history import data_extent, run_order, writes
-from requorum.run.history.data_extent import DataExtent, Location
-from requorum.run.state import journal as journals
-from requorum.run.support.context import Context
+from requorum.runs.engine import hints, newer_data
+from requorum.runs.history import data_extent, run_order, writes
+from requorum.runs.history.data_extent import DataExtent, Location
+from requorum.runs.state import journal as journals
+from requorum.runs.support.context import Context
+from requorum.runs.workbench import build
+from requorum.survey.evidence import source_ids
 from requorum.verdict.explain.text import describe_serving
-from requorum.workbench import build
 
 UNCHANGED = "nothing was changed"
 

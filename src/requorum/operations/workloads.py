@@ -8,8 +8,9 @@ from dataclasses import replace
 from functools import partial
 from pathlib import Path
 
+from requorum.base.errors import RequorumError, UsageError
+from requorum.base.shell import shellwords
 from requorum.deployments.workload.values import WorkloadSpec
-from requorum.errors import RequorumError, UsageError
 from requorum.hosts.connection import Connections, SshConnection
 from requorum.hosts.ssh.address import Address
 from requorum.hosts.workload_target import Target
@@ -18,7 +19,6 @@ from requorum.hosts.workloads.kubectl import Kubectl, KubectlFailed
 from requorum.inventory import find
 from requorum.inventory.inventory import Host, Inventory
 from requorum.inventory.workloads import WorkloadSelection
-from requorum.shell import shellwords
 
 
 def discover(

@@ -3,10 +3,10 @@
 from dataclasses import dataclass
 from typing import Literal
 
-from requorum.backups.manifest import Manifest, Verification
-from requorum.messages.error_codes import ErrorCode
-from requorum.messages.reasons import Reason
-from requorum.reports.backup_prune import PrunedStore
+from requorum.base.messages.error_codes import ErrorCode
+from requorum.base.messages.reasons import Reason
+from requorum.features.backups.reports.backup_prune import PrunedStore
+from requorum.reports.backup_manifest import Manifest, Verification
 
 __all__ = ["BackupCreate", "BackupFailure", "BackupUpload"]
 

@@ -3,8 +3,8 @@
 from dataclasses import dataclass
 from typing import Literal
 
-from requorum.history.objects.forks import Divergence
-from requorum.messages.suggestion import Suggestion
+from requorum.base.messages.suggestion import Suggestion
+from requorum.features.objects.forks import Divergence
 
 __all__ = ["Fork", "ForkComparison", "Kept", "Side"]
 

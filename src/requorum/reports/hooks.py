@@ -3,7 +3,7 @@
 from dataclasses import dataclass
 from typing import Literal
 
-from requorum.messages.reasons import Reason
+from requorum.base.messages.reasons import Reason
 
 __all__ = ["HookResult", "HookState", "Hooks"]
 

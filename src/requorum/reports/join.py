@@ -2,8 +2,8 @@
 
 from dataclasses import dataclass
 
-from requorum.messages.reasons import Reason
-from requorum.proof.prove import Proof
+from requorum.base.messages.reasons import Reason
+from requorum.runs.verify.prove import Proof
 
 __all__ = ["Join"]
 

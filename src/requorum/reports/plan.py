@@ -2,9 +2,9 @@
 
 from dataclasses import dataclass
 
-from requorum.evidence.model import Survey
-from requorum.procedures.model import Plan
+from requorum.plans.model import Plan
 from requorum.reports.contents import Kept
+from requorum.survey.evidence.model import Survey
 from requorum.verdict.model import Verdict
 
 __all__ = ["PlanReport"]

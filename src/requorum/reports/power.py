@@ -2,12 +2,12 @@
 
 from dataclasses import dataclass
 
-from requorum.etcdfiles.mvcc.usage import Usage
-from requorum.evidence.shutdown_record import ShutdownRecord
-from requorum.messages.reasons import Reason
-from requorum.proof.prove import Proof
+from requorum.base.messages.reasons import Reason
+from requorum.etcd.mvcc.usage import Usage
 from requorum.reports.hooks import HookResult
 from requorum.reports.runs import IncompleteHost, Recovery
+from requorum.runs.verify.prove import Proof
+from requorum.survey.evidence.shutdown_record import ShutdownRecord
 
 __all__ = ["DbSize", "Maintenance", "MaintenanceAction", "Shutdown", "ShutdownBackup", "Startup"]
 

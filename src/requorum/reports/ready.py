@@ -2,10 +2,10 @@
 
 from dataclasses import dataclass
 
-from requorum.backups.freshness import RestoreWork
+from requorum.features.backups.freshness import RestoreWork
 from requorum.inventory.inventory import Accepted
-from requorum.proof.check import State
-from requorum.run.manual_recovery import Section
+from requorum.operations.health.check import State
+from requorum.runs.manual_recovery import Section
 from requorum.verdict.model import Finding
 
 __all__ = ["Ready", "ReadyHost", "RestoreEstimate"]

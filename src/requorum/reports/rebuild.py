@@ -2,12 +2,12 @@
 
 from dataclasses import dataclass
 
-from requorum.distributions.values import RestoreStep
-from requorum.messages.reasons import Reason
+from requorum.base.messages.reasons import Reason
+from requorum.deployments.distributions.values import RestoreStep
 from requorum.reports.survey import SurveyAndVerdict
+from requorum.runs.workbench.audit import Audit
+from requorum.runs.workbench.build import BuiltSnapshot
 from requorum.verdict.model import Source
-from requorum.workbench.audit import Audit
-from requorum.workbench.build import BuiltSnapshot
 
 __all__ = ["DistributionRestore", "Rebuild", "RebuildResult"]
 

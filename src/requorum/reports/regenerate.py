@@ -2,7 +2,7 @@
 
 from dataclasses import dataclass
 
-from requorum.messages.reasons import Reason
+from requorum.base.messages.reasons import Reason
 
 __all__ = ["RegeneratedFile", "Regeneration"]
 

@@ -2,24 +2,24 @@
 
 from dataclasses import dataclass
 
-from requorum.errors import Locked, Refused, RequorumError, UsageError
-from requorum.history.losses.model import LeasedKeys, LostWrites
-from requorum.history.rewind.route import Rewind
-from requorum.messages.error_codes import ErrorCode
-from requorum.messages.hint import KeepsCommands
-from requorum.messages.reasons import Reason
-from requorum.messages.suggestion import Suggestion, suggest
-from requorum.procedures.model import PlanKind
-from requorum.proof import member_commands
-from requorum.proof.prove import Proof
+from requorum.base.errors import Locked, Refused, RequorumError, UsageError
+from requorum.base.messages.error_codes import ErrorCode
+from requorum.base.messages.hint import KeepsCommands
+from requorum.base.messages.reasons import Reason
+from requorum.base.messages.suggestion import Suggestion, suggest
+from requorum.plans.guidance import member_commands
+from requorum.plans.losses import LeasedKeys, LostWrites
+from requorum.plans.model import PlanKind
+from requorum.plans.route import Rewind
 from requorum.reports.backup_create import BackupCreate
 from requorum.reports.contents import Kept
 from requorum.reports.hooks import HookResult
 from requorum.reports.status import IncompleteHost
-from requorum.run.engine.newer_data import NewerData
-from requorum.run.engine.rollback_preview import Action
-from requorum.run.history.data_extent import Location
-from requorum.run.state.journal import KeptEdit
+from requorum.runs.engine.newer_data import NewerData
+from requorum.runs.engine.rollback_preview import Action
+from requorum.runs.history.data_extent import Location
+from requorum.runs.state.journal import KeptEdit
+from requorum.runs.verify.prove import Proof
 from requorum.verdict.model import Loss, Origin, RolledBackWrites
 
 __all__ = [

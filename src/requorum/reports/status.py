@@ -3,9 +3,9 @@
 from dataclasses import dataclass
 from typing import Literal
 
-from requorum.messages.hint import KeepsCommands
-from requorum.messages.suggestion import Suggestion, on_host, suggest
-from requorum.shell import shellwords
+from requorum.base.messages.hint import KeepsCommands
+from requorum.base.messages.suggestion import Suggestion, on_host, suggest
+from requorum.base.shell import shellwords
 
 __all__ = ["Item", "ItemKind", "Status"]
 

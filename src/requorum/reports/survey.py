@@ -2,8 +2,8 @@
 
 from dataclasses import dataclass
 
-from requorum.evidence.model import Survey
-from requorum.messages.suggestion import Suggestion
+from requorum.base.messages.suggestion import Suggestion
+from requorum.survey.evidence.model import Survey
 from requorum.verdict.model import Verdict
 
 __all__ = ["SurveyAndVerdict"]

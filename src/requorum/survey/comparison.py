@@ -4,20 +4,14 @@ import dataclasses
 import secrets
 from collections.abc import Callable, Sequence
 
-from requorum.datafiles.files import DataFiles
-from requorum.evidence import source_ids
-from requorum.evidence.bases import KnownRestore
-from requorum.evidence.model import (
-    Comparison,
-    Fork,
-    MemberEvidence,
-    SnapshotEvidence,
-    SnapshotTimeline,
-)
 from requorum.hosts.connection import Connection
 from requorum.hosts.location import Location
 from requorum.survey.compare import db_ahead_of_wal, dbs, inflated_dbs, restores, snapshot_timelines, wals
 from requorum.survey.compare.combine import Combinations, combine
+from requorum.survey.datafiles.files import DataFiles
+from requorum.survey.evidence import source_ids
+from requorum.survey.evidence.bases import KnownRestore
+from requorum.survey.evidence.model import Comparison, Fork, MemberEvidence, SnapshotEvidence, SnapshotTimeline
 from requorum.survey.snapshots.disks import Disks
 from requorum.survey.snapshots.selection import Selection
 

@@ -10,20 +10,26 @@ from pathlib import Path
 from typing import TYPE_CHECKING, Any
 from urllib.parse import urlsplit
 
-from requorum.datafiles.files import DataFiles, files_of
+from requorum.base.errors import RequorumError, Unreachable, UsageError
+from requorum.base.shell.shellwords import quote
 from requorum.deployments import kinds, name_resolution, surroundings
 from requorum.deployments.config import MemberConfig
 from requorum.deployments.controlplane import components
 from requorum.deployments.values import Deployment
-from requorum.errors import RequorumError, Unreachable, UsageError
-from requorum.etcd import versions
-from requorum.etcd.binaries import Binaries
-from requorum.etcdfiles import datadir
-from requorum.etcdfiles.faults import EtcdFileError
-from requorum.evidence.advice import advice_for
-from requorum.evidence.bases import KnownRestore
-from requorum.evidence.codes import NO_DATA_CODES
-from requorum.evidence.model import (
+from requorum.etcd import datadir, versions
+from requorum.etcd.faults import EtcdFileError
+from requorum.hosts.connection import Connection, Connections, LocalConnection
+from requorum.hosts.etcd_programs.binaries import Binaries
+from requorum.hosts.location import origin_of
+from requorum.hosts.parallel import Task, parallel_map
+from requorum.hosts.system import net
+from requorum.inventory.inventory import Host, Inventory
+from requorum.survey.comparison import WAL_HASH_KEY, ComparisonResults, compare_with_backups
+from requorum.survey.datafiles.files import DataFiles, files_of
+from requorum.survey.evidence.advice import advice_for
+from requorum.survey.evidence.bases import KnownRestore
+from requorum.survey.evidence.codes import NO_DATA_CODES
+from requorum.survey.evidence.model import (
     Certificate,
     HostEvidence,
     LiveEvidence,
@@ -32,14 +38,7 @@ from requorum.evidence.model import (
     Survey,
     Unknown,
 )
-from requorum.evidence.store_search import StoreSearch
-from requorum.hosts.connection import Connection, Connections, LocalConnection
-from requorum.hosts.location import origin_of
-from requorum.hosts.parallel import Task, parallel_map
-from requorum.hosts.system import net
-from requorum.inventory.inventory import Host, Inventory
-from requorum.shell.shellwords import quote
-from requorum.survey.comparison import WAL_HASH_KEY, ComparisonResults, compare_with_backups
+from requorum.survey.evidence.store_search import StoreSearch
 from requorum.survey.member import (
     acknowledged,
     checked_revision,
@@ -65,7 +64,7 @@ from requorum.survey.snapshots.selection import Selection
 from requorum.survey.snapshots.supplied import Supplied, expand_supplied
 
 if TYPE_CHECKING:
-    from requorum.survey.snapshots.stored import StoredBackups
+    from requorum.features.backups.reading.stored import StoredBackups
 
 MAX_PARALLEL_READS = 40
 
@@ -157,7 +156,9 @@ def _read_again_while_starting(
 def _list_stores(search: StoreSearch | None, files: DataFiles, *, refresh: bool) -> "StoredBackups | None":
     if search is None or not (search.stores or search.problem):
         return None
-    from requorum.survey.snapshots.stored import StoredBackups  # imported late, because many surveys have no store
+    from requorum.features.backups.reading.stored import (
+        StoredBackups,  # imported late, because many surveys have no store
+    )
 
     return StoredBackups(search, files, refresh=refresh and search.automatic)
 

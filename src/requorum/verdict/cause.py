@@ -8,13 +8,13 @@ contradicts it.
 from collections.abc import Iterator, Sequence
 from dataclasses import replace
 
-from requorum.evidence.advice import advice_for
-from requorum.evidence.member_state import members_without_etcd, state_of
-from requorum.evidence.model import MANUAL_FENCE_PREFIX, MemberEvidence, Survey, missing_claim
-from requorum.messages.hint import join_hints
-from requorum.messages.long_lists import group_subjects
-from requorum.messages.phrases import join_names
-from requorum.shell import shellwords
+from requorum.base.messages.hint import join_hints
+from requorum.base.messages.long_lists import group_subjects
+from requorum.base.messages.phrases import join_names
+from requorum.base.shell import shellwords
+from requorum.survey.evidence.advice import advice_for
+from requorum.survey.evidence.member_state import members_without_etcd, state_of
+from requorum.survey.evidence.model import MANUAL_FENCE_PREFIX, MemberEvidence, Survey, missing_claim
 from requorum.verdict.checks import node
 from requorum.verdict.checks.live_cluster import crashed_on_unread_files, own_disk_conflict
 from requorum.verdict.cluster import shutdown_record

@@ -8,7 +8,7 @@ from collections.abc import Mapping
 from dataclasses import dataclass
 from typing import Generic, Literal, TypeVar
 
-from requorum.messages.code_tables import codes_of
+from requorum.base.messages.code_tables import codes_of
 
 Code = TypeVar("Code", bound=str, covariant=True)
 

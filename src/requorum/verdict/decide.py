@@ -4,11 +4,8 @@ from collections.abc import Sequence
 from dataclasses import dataclass, replace
 from typing import Literal
 
-from requorum.evidence.member_state import describe_not_examined, is_examined, state_of
-from requorum.evidence.model import (
-    Survey,
-    Unknown,
-)
+from requorum.survey.evidence.member_state import describe_not_examined, is_examined, state_of
+from requorum.survey.evidence.model import Survey, Unknown
 from requorum.verdict import model, source_list, start_checks
 from requorum.verdict.cause import find_cause
 from requorum.verdict.checks import backup_search, empty_data, failed_start, hidden_data, leftovers, packing

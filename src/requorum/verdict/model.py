@@ -4,10 +4,10 @@ from collections.abc import Iterable, Sequence
 from dataclasses import dataclass, field, replace
 from typing import Final, Literal
 
-from requorum.evidence.member_state import MemberState
-from requorum.evidence.model import Comparison, DataOrigin, IndexRange, WalSlice, origin_of
-from requorum.evidence.salvage import SalvageSummary
-from requorum.messages.hint import KeepsCommands
+from requorum.base.messages.hint import KeepsCommands
+from requorum.survey.evidence.member_state import MemberState
+from requorum.survey.evidence.model import Comparison, DataOrigin, IndexRange, WalSlice, origin_of
+from requorum.survey.evidence.salvage import SalvageSummary
 from requorum.verdict.codes import (
     CauseCode,
     Doubt,

@@ -3,7 +3,7 @@
 from collections.abc import Sequence
 from dataclasses import dataclass, replace
 
-from requorum.evidence.model import Survey
+from requorum.survey.evidence.model import Survey
 from requorum.verdict.checks import empty_data
 from requorum.verdict.cluster.cluster_id import split_from
 from requorum.verdict.cluster.view import ClusterView

@@ -12,8 +12,8 @@ from dataclasses import dataclass, replace
 from typing import TYPE_CHECKING
 
 if TYPE_CHECKING:  # the command line imports this module for the names alone
-    from requorum.evidence.model import MemberEvidence
-    from requorum.evidence.start import Preparation
+    from requorum.survey.evidence.model import MemberEvidence
+    from requorum.survey.evidence.start import Preparation
     from requorum.verdict.codes import FindingCode
     from requorum.verdict.model import Finding
 

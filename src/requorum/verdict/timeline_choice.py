@@ -3,10 +3,10 @@
 from collections.abc import Sequence
 from typing import Literal
 
-from requorum.evidence.leftovers import STRAY_WAL
-from requorum.evidence.model import MemberEvidence, SnapshotEvidence, Survey
-from requorum.evidence.timelines import was_just_bootstrapped
-from requorum.messages.phrases import join_names
+from requorum.base.messages.phrases import join_names
+from requorum.survey.evidence.leftovers import STRAY_WAL
+from requorum.survey.evidence.model import MemberEvidence, SnapshotEvidence, Survey
+from requorum.survey.evidence.timelines import was_just_bootstrapped
 from requorum.verdict.checks import leftovers
 from requorum.verdict.codes import Reason
 from requorum.verdict.explain import rolled_back

@@ -8,7 +8,7 @@ from pathlib import Path
 
 import pytest
 
-from requorum.errors import UsageError
+from requorum.base.errors import UsageError
 from requorum.inventory.ansible import inventory, settings
 from tests.contract.inventories.generate import Generator
 from tests.inventories import without_ansible, write  # noqa: F401

@@ -8,7 +8,7 @@
 import shlex
 import socket
 
-from requorum.rehearsal import cluster
+from requorum.features.rehearsal import cluster
 from tests import suggested
 from tests.backup.archiving import Archived
 from tests.damage.histories.machines import DONE, DONE_OR_FAILED, Finding

@@ -20,9 +20,9 @@ import time
 import uuid
 from datetime import datetime
 
-from requorum.rehearsal import cluster
-from requorum.rehearsal.gateway import Gateway, b64
-from requorum.runtime import polling
+from requorum.base.runtime import polling
+from requorum.features.rehearsal import cluster
+from requorum.features.rehearsal.gateway import Gateway, b64
 from tests.backup.archiving import Archived
 from tests.backup.recovery_site import namespace, new_key
 from tests.cli.process import finding_codes

@@ -4,9 +4,10 @@ from collections.abc import Sequence
 from dataclasses import dataclass
 from random import Random
 
-from requorum.procedures import recover, replace, shutdown, startup
-from requorum.run.engine import registry
-from requorum.run.support.step_type import nothing_to_undo
+from requorum.features.power.plans import shutdown, startup
+from requorum.plans import recover, replace
+from requorum.runs.engine import registry
+from requorum.runs.support.step_type import nothing_to_undo
 
 HOSTS = ("node1", "node2", "node3")
 RECOVERIES = ("start-as-is", "rebuild")

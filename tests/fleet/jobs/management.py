@@ -5,18 +5,18 @@ import secrets
 
 import yaml
 
-from requorum.fleet import results
-from requorum.fleet.definition import fleet_file
-from requorum.fleet.engine import Task
-from requorum.fleet.jobs import namespace, protocol, states
-from requorum.fleet.jobs.client import Api, Target, selector
-from requorum.fleet.jobs.engine import JobEngine
-from requorum.fleet.jobs.records import ConfigMapRecords
+from requorum.base.runtime.polling import wait_until
+from requorum.base.serialization import yaml_writer
+from requorum.features.fleet import results
+from requorum.features.fleet.definition import fleet_file
+from requorum.features.fleet.engine import Task
+from requorum.features.fleet.jobs import namespace, protocol, states
+from requorum.features.fleet.jobs.client import Api, Target, selector
+from requorum.features.fleet.jobs.engine import JobEngine
+from requorum.features.fleet.jobs.records import ConfigMapRecords
+from requorum.features.fleet.reports import Approval
+from requorum.features.rehearsal.cluster import free_ports
 from requorum.hosts import parallel
-from requorum.rehearsal.cluster import free_ports
-from requorum.reports.fleet import Approval
-from requorum.runtime.polling import wait_until
-from requorum.serialization import yaml_writer
 from tests.cli.process import Requorum
 from tests.fleet.pod_inputs import SSH, write_inventory
 from tests.limits import scaled_timeout

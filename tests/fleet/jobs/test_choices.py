@@ -4,7 +4,7 @@ from dataclasses import replace
 
 import pytest
 
-from requorum.procedures.choices import NO_CHOICES, Choices
+from requorum.plans.choices import NO_CHOICES, Choices
 from tests.fleet.jobs.test_pod import real
 
 __all__ = ["real"]

@@ -10,9 +10,9 @@ from http.server import BaseHTTPRequestHandler, HTTPServer
 import pytest
 
 from lab.machines import certificates
-from requorum.errors import RequorumError, Unreachable, UsageError
-from requorum.fleet.jobs import client
-from requorum.fleet.jobs.client import Api, Rejected, Target
+from requorum.base.errors import RequorumError, Unreachable, UsageError
+from requorum.features.fleet.jobs import client
+from requorum.features.fleet.jobs.client import Api, Rejected, Target
 
 HANG_UP = None
 

@@ -5,11 +5,11 @@ from dataclasses import replace
 
 import pytest
 
-from requorum.errors import Unreachable, UsageError
-from requorum.fleet import results
-from requorum.fleet.jobs.client import Rejected, Target
-from requorum.fleet.jobs.tracker import Patience
-from requorum.fleet.model import key_of
+from requorum.base.errors import Unreachable, UsageError
+from requorum.features.fleet import results
+from requorum.features.fleet.jobs.client import Rejected, Target
+from requorum.features.fleet.jobs.tracker import Patience
+from requorum.features.fleet.model import key_of
 from tests.cli.process import wait_until
 
 pytestmark = pytest.mark.slow

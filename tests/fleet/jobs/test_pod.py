@@ -7,9 +7,9 @@ from dataclasses import replace
 
 import pytest
 
-from requorum.fleet import results
-from requorum.fleet.jobs import pod, protocol
-from requorum.fleet.jobs.protocol import EXIT_NO_RETRY, EXIT_RETRY
+from requorum.features.fleet import results
+from requorum.features.fleet.jobs import pod, protocol
+from requorum.features.fleet.jobs.protocol import EXIT_NO_RETRY, EXIT_RETRY
 from requorum.inventory.find import open_inventory
 from tests.cli.process import Requorum, wait_until
 from tests.fleet import clusters

@@ -4,9 +4,9 @@ import os
 
 import pytest
 
-from requorum.errors import RequorumError
-from requorum.fleet import results
-from requorum.fleet.jobs.records import MAX_STORED_BYTES, ConfigMapRecords
+from requorum.base.errors import RequorumError
+from requorum.features.fleet import results
+from requorum.features.fleet.jobs.records import MAX_STORED_BYTES, ConfigMapRecords
 
 pytestmark = pytest.mark.slow
 

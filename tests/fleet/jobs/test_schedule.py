@@ -6,11 +6,11 @@ from dataclasses import replace
 
 import pytest
 
-from requorum.fleet import results
-from requorum.fleet.engine import Progress, Scope
-from requorum.fleet.jobs import namespace, protocol
-from requorum.fleet.jobs.tracker import Patience
-from requorum.fleet.workflows.status import status
+from requorum.features.fleet import results
+from requorum.features.fleet.engine import Progress, Scope
+from requorum.features.fleet.jobs import namespace, protocol
+from requorum.features.fleet.jobs.tracker import Patience
+from requorum.features.fleet.workflows.status import status
 from tests.backup.recovery_site import new_key
 from tests.cli.process import Requorum, wait_until
 from tests.fleet import clusters

@@ -4,9 +4,9 @@ import json
 import os
 from pathlib import Path
 
-from requorum.fleet.definition import fleet_file
-from requorum.fleet.engine import Task
-from requorum.fleet.local.engine import LocalEngine
+from requorum.features.fleet.definition import fleet_file
+from requorum.features.fleet.engine import Task
+from requorum.features.fleet.local.engine import LocalEngine
 from requorum.operations.hosts import HostSelection
 from tests.cli.process import wait_until
 

@@ -8,9 +8,9 @@ from pathlib import Path
 
 import pytest
 
-from requorum.fleet import results
-from requorum.fleet.local.worker import CALL_LOGGER, Assignment, without_prompts
-from requorum.fleet.model import key_of
+from requorum.features.fleet import results
+from requorum.features.fleet.local.worker import CALL_LOGGER, Assignment, without_prompts
+from requorum.features.fleet.model import key_of
 from requorum.hosts.parallel import Task as Background
 from requorum.hosts.system import commands
 from requorum.operations.credentials import EtcdAuth, resolve

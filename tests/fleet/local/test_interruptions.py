@@ -6,7 +6,7 @@ import signal
 import pytest
 
 from lab.benchmarks.memory_benchmark import process_tree
-from requorum.fleet import results
+from requorum.features.fleet import results
 from tests.cli.process import Requorum, wait_until
 from tests.fleet import clusters
 from tests.limits import scaled_timeout

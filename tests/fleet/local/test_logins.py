@@ -6,8 +6,8 @@ import time
 import pytest
 
 from lab.machines import rootfs
-from requorum.fleet.engine import Task
-from requorum.fleet.local.engine import LocalEngine
+from requorum.features.fleet.engine import Task
+from requorum.features.fleet.local.engine import LocalEngine
 from requorum.hosts.ssh import client, config, known_hosts
 from requorum.hosts.ssh.address import Address
 from requorum.hosts.ssh.logins import SharedSlots

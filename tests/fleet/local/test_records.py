@@ -5,9 +5,9 @@ from dataclasses import replace
 
 import pytest
 
-from requorum.errors import RequorumError
-from requorum.fleet.local.records import DirectoryRecords, directory_of
-from requorum.fleet.model import Fleet
+from requorum.base.errors import RequorumError
+from requorum.features.fleet.local.records import DirectoryRecords, directory_of
+from requorum.features.fleet.model import Fleet
 from requorum.hosts.parallel import parallel_map
 
 

@@ -4,13 +4,13 @@ from random import Random
 
 import pytest
 
-from requorum.errors import Locked, Refused, UsageError
-from requorum.fleet import plans
-from requorum.fleet.tasks import approved_run
+from requorum.base.errors import Locked, Refused, UsageError
+from requorum.features.fleet import plans
+from requorum.features.fleet.tasks import approved_run
+from requorum.features.rehearsal import damage
+from requorum.features.rehearsal.cluster import kill_at_once
 from requorum.operations.hosts import HostSelection, open_cluster
 from requorum.operations.operator import Operator
-from requorum.rehearsal import damage
-from requorum.rehearsal.cluster import kill_at_once
 from tests.cli import history
 from tests.cli.clusters import corrupt_wal, most_lagging
 from tests.cli.originals import Originals

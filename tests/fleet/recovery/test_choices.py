@@ -6,9 +6,9 @@ from random import Random
 
 import pytest
 
-from requorum.fleet import plans
-from requorum.procedures.choices import NO_CHOICES, Choices
-from requorum.rehearsal import damage
+from requorum.features.fleet import plans
+from requorum.features.rehearsal import damage
+from requorum.plans.choices import NO_CHOICES, Choices
 from tests.cli.clusters import corrupt_wal
 from tests.cli.slow_hosts import SlowHosts
 from tests.fleet import clusters

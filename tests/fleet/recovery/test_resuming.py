@@ -7,13 +7,13 @@ import signal
 
 import pytest
 
-from requorum.errors import Locked
-from requorum.fleet import plans, results
+from requorum.base.errors import Locked
+from requorum.features.fleet import plans, results
+from requorum.features.rehearsal.cluster import kill_processes_under
 from requorum.hosts.connection import Connections
 from requorum.hosts.ssh.address import Address
 from requorum.hosts.system import files
-from requorum.rehearsal.cluster import kill_processes_under
-from requorum.run.state import lock
+from requorum.runs.state import lock
 from tests.cli.clusters import corrupt_wal
 from tests.cli.slow_hosts import SlowHosts
 from tests.fleet.recovery_site import lost_writes

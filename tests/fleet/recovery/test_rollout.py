@@ -6,12 +6,12 @@ from dataclasses import replace
 
 import pytest
 
-from requorum.fleet import plans
-from requorum.fleet.engine import Progress
-from requorum.fleet.local.engine import PARALLEL_RECOVERIES, LocalEngine
-from requorum.fleet.workflows.rollout import Candidate, Rollout
+from requorum.features.fleet import plans
+from requorum.features.fleet.engine import Progress
+from requorum.features.fleet.local.engine import PARALLEL_RECOVERIES, LocalEngine
+from requorum.features.fleet.workflows.rollout import Candidate, Rollout
+from requorum.features.rehearsal.cluster import kill_processes_under
 from requorum.operations.hosts import HostSelection
-from requorum.rehearsal.cluster import kill_processes_under
 from tests.cli.clusters import corrupt_wal, truncate_wal_before_db
 from tests.fleet import clusters
 from tests.fleet.recovery_site import lost_writes

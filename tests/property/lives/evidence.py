@@ -3,9 +3,10 @@
 from collections.abc import Iterator, Sequence
 from dataclasses import replace
 
-from requorum.evidence import backup_order
-from requorum.evidence.leftovers import LeftoverDir, LeftoverRun, Leftovers, UnreadPath
-from requorum.evidence.model import (
+from requorum.survey.compare.combine import Combinations, combine
+from requorum.survey.evidence import backup_order
+from requorum.survey.evidence.leftovers import LeftoverDir, LeftoverRun, Leftovers, UnreadPath
+from requorum.survey.evidence.model import (
     NO_COMPARABLE_RECORDS,
     Comparison,
     DbEvidence,
@@ -30,8 +31,7 @@ from requorum.evidence.model import (
     VoterSet,
     WalAlignment,
 )
-from requorum.evidence.timelines import wals_overlap
-from requorum.survey.compare.combine import Combinations, combine
+from requorum.survey.evidence.timelines import wals_overlap
 
 from .history import CLUSTER, Disk, SimulatedCluster
 from .hosts import SimulatedHost

@@ -3,9 +3,9 @@
 from collections.abc import Callable, Mapping
 from dataclasses import dataclass, field, replace
 
-from requorum.etcdfiles.mvcc.surviving_keys import SurvivorMatch
-from requorum.etcdfiles.replay.overlap import Overlap, References
-from requorum.evidence.model import IndexRange, LogEvidence, ReplayResult, Unknown
+from requorum.etcd.mvcc.surviving_keys import SurvivorMatch
+from requorum.etcd.replay.overlap import Overlap, References
+from requorum.survey.evidence.model import IndexRange, LogEvidence, ReplayResult, Unknown
 
 from .history import Disk
 

@@ -2,7 +2,7 @@
 
 from collections.abc import Iterator, Sequence
 
-from requorum.evidence.model import Survey
+from requorum.survey.evidence.model import Survey
 from requorum.verdict import model
 from requorum.verdict.checks.stopped_disk import MAX_IN_FLIGHT, reason_to_keep_disk
 from requorum.verdict.loss.quorum_proof import start_loss

@@ -1,10 +1,10 @@
 """A store in memory, with a simulated clock."""
 
-from requorum.backups import catalog
-from requorum.backups.archive import layout
-from requorum.backups.stores.base import Missing, StoredObject, StoreError
-from requorum.backups.timelines import records
-from requorum.backups.timelines.listing import Listing
+from requorum.features.backups import catalog
+from requorum.features.backups.archive import layout
+from requorum.features.backups.stores.base import Missing, StoredObject, StoreError
+from requorum.features.backups.timelines import records
+from requorum.features.backups.timelines.listing import Listing
 
 
 class MemoryStore:

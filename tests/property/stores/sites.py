@@ -5,8 +5,8 @@ from dataclasses import dataclass, replace
 
 import pytest
 
-from requorum.backups.timelines import recording
-from requorum.backups.timelines.history import read_history
+from requorum.features.backups.timelines import recording
+from requorum.features.backups.timelines.history import read_history
 from tests.backup import stored
 
 from .world import Cluster, World, recent

@@ -8,14 +8,16 @@ import re
 
 import msgspec
 
-from requorum import errors
-from requorum.errors import RequorumError
-from requorum.evidence.model import Comparison, LogEvidence, Unknown
-from requorum.procedures import effective_plan, replace, shutdown
-from requorum.procedures.recover import make_plan
-from requorum.procedures.regressions import find_regressions
-from requorum.proof import check, next_step
-from requorum.proof.actions import Situation
+from requorum.base import errors
+from requorum.base.errors import RequorumError
+from requorum.features.power.plans import shutdown
+from requorum.operations.health import check
+from requorum.plans import effective_plan, replace
+from requorum.plans.guidance import next_step
+from requorum.plans.guidance.actions import Situation
+from requorum.plans.recover import make_plan
+from requorum.plans.regressions import find_regressions
+from requorum.survey.evidence.model import Comparison, LogEvidence, Unknown
 from requorum.verdict.decide import decide
 from tests.cli import in_process
 from tests.property.lives.evidence import survey_of

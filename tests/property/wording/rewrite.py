@@ -13,16 +13,16 @@ from pathlib import Path
 
 KEPT = (
     "cli/registry.py",
-    "serialization/json_upgrade.py",
+    "base/serialization/json_upgrade.py",
     "etcd/output.py",
-    "etcd/binaries.py",
+    "hosts/etcd_programs/binaries.py",
     "deployments/flagnames.py",
     "deployments/valuetypes.py",
     "deployments/goyaml/document.py",
     "deployments/envfile.py",
     "hosts/system/etcd_cmdline.py",
-    "user_input/time_grammar.py",
-    "user_input/durations.py",
+    "base/user_input/time_grammar.py",
+    "base/user_input/durations.py",
 )
 """Modules that are not rewritten: those with strings from other programs or earlier releases, the grammars of
 times, which are regular expressions, and the command registry, whose headings are keys.

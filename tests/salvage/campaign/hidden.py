@@ -2,7 +2,7 @@
 
 import re
 
-from requorum.salvage.model import SalvageResult
+from requorum.features.salvage.model import SalvageResult
 from tests.damage import rawdisk
 from tests.salvage.campaign import contents
 from tests.salvage.campaign.scenes import SECTOR, Scene

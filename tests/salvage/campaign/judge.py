@@ -6,9 +6,9 @@ from collections import Counter, defaultdict
 from dataclasses import replace
 from pathlib import Path
 
-from requorum.etcdfiles.faults import EtcdFileError
-from requorum.history import reading
-from requorum.salvage.combine import Combined
+from requorum.etcd.faults import EtcdFileError
+from requorum.features.objects.history import reading
+from requorum.features.salvage.combine import Combined
 from tests.damage import rawdisk
 from tests.salvage.campaign import contents
 from tests.salvage.campaign.contents import NAME, VALUE, field, number

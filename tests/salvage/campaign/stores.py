@@ -13,9 +13,9 @@ from random import Random
 
 from lab.programs import run
 from lab.tools import bbolt, etcds
-from requorum.etcdfiles.bolt.layout import Layout
-from requorum.rehearsal import cluster
-from requorum.rehearsal.gateway import Gateway, RequestFailed, b64
+from requorum.etcd.bolt.layout import Layout
+from requorum.features.rehearsal import cluster
+from requorum.features.rehearsal.gateway import Gateway, RequestFailed, b64
 from tests.fixtures import kubernetes
 from tests.salvage.campaign import contents
 

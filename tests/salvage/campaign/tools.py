@@ -12,9 +12,9 @@ from pathlib import Path
 
 from lab.programs import LabError, run
 from lab.tools import bbolt
-from requorum.rehearsal import cluster
-from requorum.rehearsal.gateway import Gateway, RequestFailed, b64
-from requorum.runtime.polling import attempts
+from requorum.base.runtime.polling import attempts
+from requorum.features.rehearsal import cluster
+from requorum.features.rehearsal.gateway import Gateway, RequestFailed, b64
 from tests.damage import rawdisk
 from tests.salvage.campaign import contents
 from tests.salvage.campaign.scenes import Scene

@@ -14,8 +14,8 @@ from pathlib import Path
 from random import Random
 
 from lab.tools import etcds
-from requorum.salvage.combine import combine
-from requorum.salvage.model import NothingToSalvage
+from requorum.features.salvage.combine import combine
+from requorum.features.salvage.model import NothingToSalvage
 from tests.damage import rawdisk
 from tests.damage.tally import Tally
 from tests.salvage.campaign import contents, scenes, stores, tools

@@ -9,14 +9,14 @@ from typing import TYPE_CHECKING
 
 import click
 
-from requorum import errors
+from requorum.base import errors
+from requorum.base.messages.phrases import format_count
 from requorum.cli import options
 from requorum.cli.backup import options as backup_options
-from requorum.messages.phrases import format_count
 
 if TYPE_CHECKING:
+    from requorum.features.backups.reports.backup_archive import BackupArchive, Shipped
     from requorum.operations.hosts import HostSelection
-    from requorum.reports.backup_archive import BackupArchive, Shipped
 
 
 def _interval(_ctx: click.Context, _param: click.Parameter, value: str | None) -> float:
@@ -57,7 +57,7 @@ def archive(
     Exits with 3 if there are warnings, such as a gap or a failure of one of several stores, and fails if every store
     does. With --follow, it reports each failure and tries again.
     """
-    from requorum.operations.backup.archive import run
+    from requorum.features.backups.commands.archive import run
 
     if every and not follow:
         raise errors.UsageError("--every needs --follow", hint="add `--follow`, or omit `--every` to ship once")

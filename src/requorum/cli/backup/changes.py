@@ -8,15 +8,15 @@ from typing import TYPE_CHECKING
 
 import click
 
-from requorum import errors
+from requorum.base import errors
+from requorum.base.messages.phrases import format_count
 from requorum.cli import options
 from requorum.cli.backup import options as backup_options
-from requorum.messages.phrases import format_count
 
 if TYPE_CHECKING:
-    from requorum.operations.backup.targets import Target
+    from requorum.features.backups.commands.targets import Target
+    from requorum.features.backups.reports.backup_change import BackupChange, ChangedCopy
     from requorum.operations.hosts import HostSelection
-    from requorum.reports.backup_change import BackupChange, ChangedCopy
 
 _shared = options.stack(backup_options.stores, options.cluster_selection, options.output())
 _LINES = {
@@ -40,7 +40,7 @@ def pin(backup: str, where: HostSelection, stores: tuple[str, ...], output: str)
 
     Exits with 3 if a store failed, and 1 if all did.
     """
-    from requorum.operations.backup import changes
+    from requorum.features.backups.commands import changes
 
     return _run(where, stores, output, lambda target: changes.pin(target, backup))
 
@@ -53,7 +53,7 @@ def unpin(backup: str, where: HostSelection, stores: tuple[str, ...], output: st
 
     Exits with 3 if a store failed, and 1 if all did.
     """
-    from requorum.operations.backup import changes
+    from requorum.features.backups.commands import changes
 
     return _run(where, stores, output, lambda target: changes.unpin(target, backup))
 
@@ -69,7 +69,7 @@ def delete(backup: str, allow_last: bool, where: HostSelection, stores: tuple[st
 
     Exits with 4 if the backup is pinned or is the last good one, 3 if a store failed, and 1 if all did.
     """
-    from requorum.operations.backup import changes
+    from requorum.features.backups.commands import changes
 
     return _run(where, stores, output, lambda target: changes.delete(target, backup, allow_last=allow_last))
 
@@ -86,7 +86,7 @@ def copy(backup: str | None, to: str, where: HostSelection, stores: tuple[str, .
 
     Exits with 3 if something was not copied, 1 if none could be, and 6 if none is verified.
     """
-    from requorum.operations.backup import copying
+    from requorum.features.backups.commands import copying
 
     show = str if options.is_machine_readable(output) else _print_copy
     return _run(where, stores, output, lambda target: copying.copy_backups(target, to, backup, show=show), shown=True)
@@ -114,7 +114,7 @@ def sign(
 
     Exits with 3 if something was not signed, and 1 if nothing could be.
     """
-    from requorum.operations.backup import signing
+    from requorum.features.backups.commands import signing
 
     if bool(names) + everything + renew != 1:
         raise errors.UsageError(
@@ -142,7 +142,7 @@ def _run(
     """Change each selected cluster's backups. ``shown`` says that ``change`` prints its own results."""
     from requorum.cli.render import common as render
     from requorum.cli.terminal import console
-    from requorum.operations.backup import targets
+    from requorum.features.backups.commands import targets
 
     reports, misses = [], []
     with targets.open_targets(where, stores) as selected:

@@ -6,7 +6,7 @@ from typing import TYPE_CHECKING, Any
 
 import click
 
-from requorum import errors
+from requorum.base import errors
 from requorum.cli import options
 from requorum.cli.backup import options as backup_options
 
@@ -30,7 +30,7 @@ def create(where: HostSelection, output: str, **chosen: Any) -> int:
     Exits with 3 if there are warnings, such as a failure of one of several stores. Fails if no store has the backup, or
     if the backup fails its test restore.
     """
-    from requorum.operations.backup.create import create_each
+    from requorum.features.backups.commands.create import create_each
 
     failed, warned = 0, False
     for report in create_each(where, backup_options.pop_choices(chosen)):
@@ -56,8 +56,8 @@ def _print_report(report: BackupCreate, output: str) -> None:
 
 
 def _describe(report: BackupCreate) -> list[str]:
+    from requorum.base.messages.phrases import format_count, join_names
     from requorum.cli.render.common import format_size
-    from requorum.messages.phrases import format_count, join_names
 
     manifest, check = report.manifest, report.verification
     places = [

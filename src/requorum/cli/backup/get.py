@@ -7,7 +7,7 @@ from typing import TYPE_CHECKING
 
 import click
 
-from requorum import errors
+from requorum.base import errors
 from requorum.cli import options
 from requorum.cli.backup import options as backup_options
 
@@ -30,10 +30,10 @@ def get(backup: str, directory: Path, where: HostSelection, stores: tuple[str, .
 
     Exits with 3 if there are warnings, and 1 if no copy could be unpacked.
     """
+    from requorum.base.shell import shellwords
     from requorum.cli.render import common as render
     from requorum.cli.terminal import console, text
-    from requorum.operations.backup import getting, targets
-    from requorum.shell import shellwords
+    from requorum.features.backups.commands import getting, targets
 
     with targets.open_targets(where, stores) as selected:
         if len(selected) > 1:

@@ -6,7 +6,7 @@ from typing import TYPE_CHECKING
 
 import click
 
-from requorum import errors
+from requorum.base import errors
 from requorum.cli import options
 from requorum.cli.backup import options as backup_options
 
@@ -31,7 +31,7 @@ def list_backups(where: HostSelection, stores: tuple[str, ...], output: str) -> 
     """
     from requorum.cli.backup import listing_text
     from requorum.cli.render import common as render
-    from requorum.operations.backup import listing, targets
+    from requorum.features.backups.commands import listing, targets
 
     with targets.open_targets(where, stores, every=True) as selected:
         reports = [listing.list_backups(target) for target in selected]
@@ -61,7 +61,7 @@ def show(backup: str, where: HostSelection, stores: tuple[str, ...], output: str
     """
     from requorum.cli.backup import listing_text
     from requorum.cli.render import common as render
-    from requorum.operations.backup import listing, targets
+    from requorum.features.backups.commands import listing, targets
 
     with targets.open_targets(where, stores, every=True) as selected:
         reports = listing.show_in_any(selected, backup)

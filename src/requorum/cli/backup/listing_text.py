@@ -4,14 +4,20 @@ import datetime
 import time
 from collections.abc import Sequence
 
-from requorum.backups.manifest import Manifest, timestamp
-from requorum.backups.selection import SKEW
+from requorum.base.messages.long_lists import abridged
+from requorum.base.messages.phrases import format_count, format_duration, join_names
+from requorum.base.shell import shellwords
 from requorum.cli.render.common import format_size, new_table
 from requorum.cli.terminal import console
-from requorum.messages.long_lists import abridged
-from requorum.messages.phrases import format_count, format_duration, join_names
-from requorum.reports.backup_list import BackupList, BackupShow, ListedArchive, ListedBackup, ListedTimeline
-from requorum.shell import shellwords
+from requorum.features.backups.reports.backup_list import (
+    BackupList,
+    BackupShow,
+    ListedArchive,
+    ListedBackup,
+    ListedTimeline,
+)
+from requorum.features.backups.selection import SKEW
+from requorum.reports.backup_manifest import Manifest, timestamp
 
 _STYLES = {"verified": "green", "damaged": "red", "unreadable": "red", "unsigned": "red"}
 _TIMELINES = 5

@@ -8,7 +8,7 @@ import click
 from requorum.cli.options import F, stack
 
 if TYPE_CHECKING:
-    from requorum.backups.create_options import CreateOptions
+    from requorum.features.backups.create_options import CreateOptions
 
 
 class _StoreUrl(click.types.StringParamType):
@@ -90,12 +90,12 @@ choices = stack(
 
 def pop_choices(values: dict[str, Any]) -> "CreateOptions":
     """Remove the values of :data:`choices` from a command's arguments, and return them."""
-    from requorum.backups.create_options import CreateOptions
+    from requorum.features.backups.create_options import CreateOptions
 
     names = ("recipients", "include_secrets", "member", "new_cluster", "make_current", "spool_dir", "prune", "if_due")
     chosen = {name: values.pop(name) for name in names}
     if chosen["recipients"]:  # a fleet's Jobs cannot read this machine's files
-        from requorum.backups.packing import expand_recipients
+        from requorum.features.backups.packing import expand_recipients
 
         chosen["recipients"] = expand_recipients(chosen["recipients"])
     return CreateOptions(stores=values.get("stores", ()), verify=not values.pop("no_verify"), **chosen)

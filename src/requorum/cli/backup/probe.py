@@ -6,7 +6,7 @@ from typing import TYPE_CHECKING
 
 import click
 
-from requorum import errors
+from requorum.base import errors
 from requorum.cli import options
 from requorum.cli.backup import options as backup_options
 
@@ -28,8 +28,8 @@ def probe(where: HostSelection, stores: tuple[str, ...], output: str) -> int:
     """
     from requorum.cli.render import common as render
     from requorum.cli.terminal import console, failures
-    from requorum.operations.backup import probe as operation
-    from requorum.operations.backup import targets
+    from requorum.features.backups.commands import probe as operation
+    from requorum.features.backups.commands import targets
 
     with targets.open_targets(where, stores, every=True) as selected:
         reports = [operation.probe(target) for target in selected]

@@ -7,15 +7,15 @@ from typing import TYPE_CHECKING, Any
 
 import click
 
-from requorum import errors
+from requorum.base import errors
+from requorum.base.messages.phrases import format_count
 from requorum.cli import options
 from requorum.cli.backup import options as backup_options
 from requorum.cli.options import F
-from requorum.messages.phrases import format_count
 
 if TYPE_CHECKING:
+    from requorum.features.backups.reports.backup_prune import BackupPrune, PrunedStore
     from requorum.operations.hosts import HostSelection
-    from requorum.reports.backup_prune import BackupPrune, PrunedStore
 
 
 def _count(rule: str, text: str) -> Callable[[F], F]:
@@ -86,9 +86,9 @@ def prune(
     stores failed.
     """
     from requorum.cli.render import common as render
+    from requorum.features.backups.commands import prune as operation
+    from requorum.features.backups.commands import targets
     from requorum.inventory.backups import Retention
-    from requorum.operations.backup import prune as operation
-    from requorum.operations.backup import targets
 
     given = {name.removeprefix("keep_"): value for name, value in rules.items() if value is not None}
     keep = Retention(**given) if given else None

@@ -7,12 +7,12 @@ from typing import TYPE_CHECKING, Any
 
 import click
 
-from requorum import errors
+from requorum.base import errors
 from requorum.cli import completion, options
 
 if TYPE_CHECKING:
+    from requorum.features.backups.reports.backup_schedule import BackupSchedule, Timer
     from requorum.operations.hosts import HostSelection
-    from requorum.reports.backup_schedule import BackupSchedule, Timer
 
 _OUTCOMES = {"running": "still running", "warnings": "finished with warnings"}
 
@@ -64,7 +64,7 @@ def schedule(where: HostSelection, show: bool, remove: bool, output: str, **valu
     Exits with 3 if there are warnings, such as a failed run or, with --show, a missing or stopped timer.
     """
     from requorum.cli.render import common as render
-    from requorum.operations.backup.schedule import manage, plan
+    from requorum.features.backups.commands.schedule import manage, plan
 
     chosen = plan.ScheduleOptions(**values)
     if show and remove:

@@ -11,16 +11,16 @@ from typing import TYPE_CHECKING, Any
 
 import click
 
-from requorum import errors
+from requorum.base import errors
+from requorum.base.errors import UsageError
 from requorum.cli import completion, options
 from requorum.cli.backup import options as backup_options
-from requorum.errors import UsageError
 
 if TYPE_CHECKING:
+    from requorum.features.backups.commands.setup.options import SetupOptions
+    from requorum.features.backups.reports.backup_setup import BackupSetup
     from requorum.inventory.inventory import Inventory
-    from requorum.operations.backup.setup.options import SetupOptions
     from requorum.operations.hosts import HostSelection
-    from requorum.reports.backup_setup import BackupSetup
 
 _NEW_INVENTORY = Path("requorum.yaml")
 _OFFERS = {
@@ -92,7 +92,7 @@ def setup(where: HostSelection, yes: bool, passphrase: bool, output: str, **valu
     Exits with 3 if there are warnings, such as an outdated kit.
     """
     from requorum.cli.render import common as render
-    from requorum.operations.backup.setup import keys, run
+    from requorum.features.backups.commands.setup import keys, run
 
     chosen = _options_from(values)
     keys.require_kit_directory(chosen)  # before any question
@@ -114,8 +114,8 @@ def setup(where: HostSelection, yes: bool, passphrase: bool, output: str, **valu
 
 
 def _options_from(values: dict[str, Any]) -> SetupOptions:
-    from requorum.operations.backup.schedule.plan import ScheduleOptions
-    from requorum.operations.backup.setup.options import SetupOptions
+    from requorum.features.backups.commands.schedule.plan import ScheduleOptions
+    from requorum.features.backups.commands.setup.options import SetupOptions
 
     schedule = ScheduleOptions(on=values["on"], env_file=values["env_file"], image=values["image"])
     if values["no_schedule"] and schedule != ScheduleOptions():
@@ -134,8 +134,8 @@ def _options_from(values: dict[str, Any]) -> SetupOptions:
 def _with_inventory(where: HostSelection, chosen: SetupOptions, *, ask: bool) -> HostSelection:
     """Return a selection of an inventory file. It is written if only hosts, a workload or a kit were named."""
     from requorum.cli.terminal import current_call
+    from requorum.features.backups.commands.setup import new_inventory
     from requorum.inventory import find, kit_file
-    from requorum.operations.backup.setup import new_inventory
 
     if where.inventory_path and where.typed:
         if where.hosts or where.workload.given:
@@ -196,8 +196,8 @@ def _complete(where: HostSelection, chosen: SetupOptions, undecided: list[str], 
 
 def _passphrase(where: HostSelection, chosen: SetupOptions, *, wanted: bool, ask: bool) -> str:
     """Return the passphrase for a new kit, or unlock the kit of an earlier set-up."""
+    from requorum.features.backups.commands.setup import keys, settings
     from requorum.inventory import kit_file
-    from requorum.operations.backup.setup import keys, settings
 
     inventory: Inventory = replace(where, kit=None).inventory()
     planned = settings.wanted(inventory, where.kit, chosen)
@@ -224,9 +224,9 @@ def _passphrase(where: HostSelection, chosen: SetupOptions, *, wanted: bool, ask
 
 
 def _print(report: BackupSetup) -> None:
+    from requorum.base.messages.phrases import join_names
     from requorum.cli.terminal import console
     from requorum.inventory.backups import format_period
-    from requorum.messages.phrases import join_names
 
     lines = [f"Backups of {report.cluster} are set up, encrypted and signed.", f"  settings: {report.settings_file}"]
     restored = {(it.id, it.store) for check in report.restores for it in check.copies if it.result == "restored"}

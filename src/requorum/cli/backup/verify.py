@@ -9,14 +9,14 @@ from typing import TYPE_CHECKING
 
 import click
 
-from requorum import errors
+from requorum.base import errors
+from requorum.base.messages.phrases import format_count, join_names
 from requorum.cli import options
 from requorum.cli.backup import options as backup_options
-from requorum.messages.phrases import format_count, join_names
 
 if TYPE_CHECKING:
+    from requorum.features.backups.reports.backup_verify import CheckedArchive, CheckedCopy
     from requorum.operations.hosts import HostSelection
-    from requorum.reports.backup_verify import CheckedArchive, CheckedCopy
 
 _LABELS = {"revision": "revision", "keys": "key count", "hash": "hash"}
 
@@ -54,8 +54,8 @@ def verify(
     from requorum.cli.render import common as render
     from requorum.cli.terminal import console
     from requorum.cli.terminal.failures import print_error
-    from requorum.operations.backup import targets, verify_file
-    from requorum.operations.backup import verify as operation
+    from requorum.features.backups.commands import targets, verify_file
+    from requorum.features.backups.commands import verify as operation
 
     if every and backup is not None:
         raise errors.UsageError("BACKUP and --all cannot be combined", hint="name one backup, or use only `--all`")

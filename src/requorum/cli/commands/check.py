@@ -8,9 +8,9 @@ from typing import TYPE_CHECKING
 
 import click
 
-from requorum import errors
+from requorum.base import errors
+from requorum.base.errors import RequorumError, UsageError
 from requorum.cli import completion, options
-from requorum.errors import RequorumError, UsageError
 
 if TYPE_CHECKING:
     from requorum.operations.hosts import HostSelection
@@ -72,9 +72,9 @@ def check(
     from requorum.cli.terminal import console, current_call
     from requorum.operations import check as operation
     from requorum.operations import hosts
-    from requorum.procedures.choices import Choices
-    from requorum.proof import next_step
-    from requorum.proof.actions import Answers
+    from requorum.plans.choices import Choices
+    from requorum.plans.guidance import next_step
+    from requorum.plans.guidance.actions import Answers
 
     if readiness or output in PAGE_FORMATS:
         if nagios or textfile or seen_revision:

@@ -6,11 +6,11 @@ from typing import TYPE_CHECKING
 
 import click
 
-from requorum import errors
+from requorum.base import errors
+from requorum.base.errors import RequorumError, UsageError
+from requorum.base.messages.hint import Hint
 from requorum.cli import confirm as cli_confirm
 from requorum.cli import options
-from requorum.errors import RequorumError, UsageError
-from requorum.messages.hint import Hint
 
 if TYPE_CHECKING:
     from requorum.operations.hosts import HostSelection

@@ -6,7 +6,7 @@ from typing import TYPE_CHECKING
 
 import click
 
-from requorum import errors
+from requorum.base import errors
 from requorum.cli import confirm as cli_confirm
 from requorum.cli import options
 

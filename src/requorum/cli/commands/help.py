@@ -5,8 +5,8 @@ import sys
 import click
 from click.shell_completion import get_completion_class
 
+from requorum.base.errors import UsageError
 from requorum.cli import help_topics
-from requorum.errors import UsageError
 
 
 @click.command("help")

@@ -8,15 +8,15 @@ from typing import TYPE_CHECKING, Any
 
 import click
 
-from requorum import errors
+from requorum.base import errors
+from requorum.base.errors import RequorumError, UsageError
+from requorum.base.messages.phrases import format_count
 from requorum.cli import options
-from requorum.errors import RequorumError, UsageError
-from requorum.messages.phrases import format_count
 
 if TYPE_CHECKING:
-    from requorum.evidence.model import HostEvidence, MemberEvidence
     from requorum.inventory.inventory import Host
     from requorum.operations.hosts import HostSelection
+    from requorum.survey.evidence.model import HostEvidence, MemberEvidence
 
 DEFAULT_FILE = "requorum.yaml"
 
@@ -46,14 +46,14 @@ def init(where: HostSelection, cluster: str, save: Path) -> int:
 
     Exits with 3 if a host was omitted because neither etcd nor an API server was found on it.
     """
-    from requorum.backups.file_names import USUAL_DIRECTORIES
+    from requorum.base.serialization import yaml_writer
     from requorum.cli.terminal import console
     from requorum.hosts.system import files
     from requorum.inventory import backup_section, entries, hooks, yaml_tree
+    from requorum.inventory.file_names import USUAL_DIRECTORIES
     from requorum.inventory.inventory import SCHEMA, from_tree
     from requorum.operations.hosts import open_cluster
     from requorum.operations.survey import survey_hosts
-    from requorum.serialization import yaml_writer
     from requorum.verdict.checks import refusals
 
     if save.exists():
@@ -114,8 +114,8 @@ def init(where: HostSelection, cluster: str, save: Path) -> int:
 
 def _only_statefulset(where: HostSelection) -> HostSelection:
     """Select the one StatefulSet that runs etcd. Raises UsageError if there are none or several."""
+    from requorum.base.shell import shellwords
     from requorum.operations import workloads
-    from requorum.shell import shellwords
 
     hint = "run `requorum init --hosts A,B,C`, `requorum init -i INVENTORY` or `requorum init --compose FILE`"
     try:

@@ -7,7 +7,7 @@ from typing import TYPE_CHECKING
 
 import click
 
-from requorum import errors
+from requorum.base import errors
 from requorum.cli import options
 
 if TYPE_CHECKING:

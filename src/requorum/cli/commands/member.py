@@ -6,11 +6,11 @@ from typing import TYPE_CHECKING
 
 import click
 
-from requorum import errors
+from requorum.base import errors
+from requorum.base.messages.suggestion import suggest
 from requorum.cli import completion, options
 from requorum.cli import confirm as cli_confirm
 from requorum.cli.terminal import current_call
-from requorum.messages.suggestion import suggest
 
 if TYPE_CHECKING:
     from requorum.operations.hosts import HostSelection

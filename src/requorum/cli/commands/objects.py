@@ -10,13 +10,13 @@ from typing import TYPE_CHECKING, Any
 
 import click
 
-from requorum import errors
+from requorum.base import errors
 from requorum.cli import options
 
 if TYPE_CHECKING:
-    from requorum.history.objects.selection import Selector
-    from requorum.operations.objects.opening import Inputs
-    from requorum.reports.objects import Diff, Extraction, ObjectHistory
+    from requorum.features.objects.commands.opening import Inputs
+    from requorum.features.objects.reports import Diff, Extraction, ObjectHistory
+    from requorum.features.objects.selection import Selector
 
 _SOURCES = """A source is a data dir, db or snapshot (a local path or HOST:/PATH), a stored backup's ID or `latest`, a
 member's name, a source ID from `requorum survey`, or `live` for the running cluster. Sources are only read.
@@ -40,8 +40,8 @@ def _shared(func: Callable[..., int]) -> Callable[..., int]:
 
     @functools.wraps(func)
     def wrapped(**kwargs: Any) -> int:
-        from requorum.history.objects.selection import Selector
-        from requorum.operations.objects.opening import Inputs
+        from requorum.features.objects.commands.opening import Inputs
+        from requorum.features.objects.selection import Selector
 
         target, more, namespace, prefix, labels = map(kwargs.pop, ("target", "more", "namespace", "prefix", "labels"))
         if "" in (target, *more, namespace, prefix, *labels):  # an unset shell variable must not select everything
@@ -107,7 +107,7 @@ def diff(a: str, b: str, selector: Selector, inputs: Inputs, unified: bool, show
     Differences do not affect the exit code. It is 3 if something could not be read.
     """
     from requorum.cli.render import objects as render
-    from requorum.operations.objects import queries
+    from requorum.features.objects.commands import queries
 
     report = queries.diff(a, b, selector, inputs, unified=unified, show_secrets=show_secrets)
     return _finish(report, output, render.diff_rows(report))
@@ -130,7 +130,7 @@ def history(source: str, selector: Selector, inputs: Inputs, deleted: bool, sinc
     timestamps in Kubernetes objects. If only the db of `live` has a deleted value, a private snapshot is kept.
     """
     from requorum.cli.render import objects as render
-    from requorum.operations.objects import queries
+    from requorum.features.objects.commands import queries
 
     limit = None if output == "wide" or options.is_machine_readable(output) else render.MAX_VERSIONS
     report = queries.history(source, selector, inputs, deleted=deleted, since=since, limit=limit)
@@ -175,7 +175,7 @@ def extract(
     exit code is then 3, unless only generated objects, such as Events and a Deployment's Pods, are left out.
     """
     from requorum.cli.render import objects as render
-    from requorum.operations.objects import queries
+    from requorum.features.objects.commands import queries
 
     if isinstance(at, int) and at <= 0:
         raise errors.UsageError("--at: a revision is at least 1")

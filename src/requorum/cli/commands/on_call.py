@@ -7,8 +7,8 @@ from typing import TYPE_CHECKING
 
 import click
 
+from requorum.base.errors import Refused
 from requorum.cli import options
-from requorum.errors import Refused
 
 if TYPE_CHECKING:
     from requorum.operations.hosts import HostSelection

@@ -7,8 +7,8 @@ from typing import TYPE_CHECKING
 
 import click
 
+from requorum.base.user_input import output_files
 from requorum.cli import completion, options, repair_options
-from requorum.user_input import output_files
 
 if TYPE_CHECKING:
     from requorum.operations.hosts import HostSelection
@@ -52,13 +52,13 @@ def plan(
     The command reads every db and WAL in full and chooses how to recover, as `requorum recover` does. It exits with 4
     if any member responds and has a leader, unless a host needs a repair that an option asks for.
     """
+    from requorum.base.messages.suggestion import suggest
     from requorum.cli.render import common as render
     from requorum.cli.render import recovery as render_recovery
     from requorum.cli.terminal import console
-    from requorum.messages.suggestion import suggest
     from requorum.operations import hosts
     from requorum.operations import plan as operation
-    from requorum.procedures.choices import Choices
+    from requorum.plans.choices import Choices
 
     if save is not None:
         output_files.require_new_file(save)  # fail early, because the survey can take minutes

@@ -14,12 +14,12 @@ from typing import TYPE_CHECKING
 
 import click
 
-from requorum import errors
+from requorum.base import errors
+from requorum.base.errors import UsageError
+from requorum.base.user_input import times_and_names
 from requorum.cli import confirm as cli_confirm
 from requorum.cli import options
-from requorum.errors import UsageError
-from requorum.procedures.choices import Choices
-from requorum.user_input import times_and_names
+from requorum.plans.choices import Choices
 
 if TYPE_CHECKING:
     from requorum.operations.hosts import HostSelection
@@ -125,9 +125,9 @@ def shutdown(
     """
     from requorum.cli.render import common as render
     from requorum.cli.render import power as render_power
+    from requorum.features.power.commands import shutdown as operation
     from requorum.operations import hosts
-    from requorum.operations import shutdown as operation
-    from requorum.procedures.model import PowerSettings
+    from requorum.plans.model import PowerSettings
 
     day, limit = back_by, math.inf if within is None else within
     if suspend and poweroff:
@@ -238,8 +238,8 @@ def startup(
         for access in clusters[:1]:
             access.connections.start_logins(exclude=powered_off)  # connect while the remaining modules load
         from requorum.cli.render import power as render_power
-        from requorum.operations import startup as operation
-        from requorum.procedures.model import PowerSettings
+        from requorum.features.power.commands import startup as operation
+        from requorum.plans.model import PowerSettings
 
         settings = PowerSettings(force=force, kubeconfig=kubeconfig or "", ready_seconds=ready_timeout)
         operator = cli_confirm.make_operator(yes, confirm, output)

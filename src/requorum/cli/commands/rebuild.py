@@ -7,9 +7,9 @@ from typing import TYPE_CHECKING
 
 import click
 
-from requorum import errors
+from requorum.base import errors
 from requorum.cli import options
-from requorum.distributions.values import TITLES
+from requorum.deployments.distributions.values import TITLES
 
 if TYPE_CHECKING:
     from requorum.operations.hosts import HostSelection
@@ -99,12 +99,12 @@ def rebuild(
 
 def _print_report(rebuilt: RebuildResult) -> None:
     """Print the survey, the details of the new snapshot, and how many writes a restore would lose."""
+    from requorum.base.messages.long_lists import grouped_warnings
+    from requorum.base.messages.reasons import reasons_of
     from requorum.cli.render import common as render
     from requorum.cli.render.verdict import print_verdict
     from requorum.cli.terminal import console
-    from requorum.messages.long_lists import grouped_warnings
-    from requorum.messages.reasons import reasons_of
-    from requorum.procedures import authentication
+    from requorum.plans import authentication
     from requorum.verdict.explain.rolled_back import full_loss_text
     from requorum.verdict.explain.text import describe_source
 
@@ -144,8 +144,8 @@ def _print_restore(restore: DistributionRestore) -> None:
     """Print the restore steps. Their text is printed as shell comments, so that pasting it runs nothing."""
     import textwrap
 
+    from requorum.base.shell.shellwords import comment
     from requorum.cli.terminal import console
-    from requorum.shell.shellwords import comment
 
     if restore.bump:
         console.print_lines(f"the snapshot includes a revision bump of {restore.bump}; older revisions are compacted")

@@ -8,9 +8,9 @@ from typing import TYPE_CHECKING
 
 import click
 
+from requorum.base.errors import UsageError
 from requorum.cli import confirm as cli_confirm
 from requorum.cli import options, repair_options
-from requorum.errors import UsageError
 
 if TYPE_CHECKING:
     from requorum.operations.hosts import ClusterAccess, HostSelection
@@ -142,7 +142,7 @@ def recover(
 
 def _suggest_backups(access: ClusterAccess, output: str) -> None:
     from requorum.cli.terminal import console, shown
-    from requorum.proof import next_step
+    from requorum.plans.guidance import next_step
 
     step = next_step.after_recovery(access.inventory, access.where.stores)
     if step and not (options.is_machine_readable(output) or shown.is_guided()):  # the guide ends with it
@@ -184,8 +184,8 @@ def resume(
     from requorum.cli.render import recovery as render_recovery
     from requorum.cli.terminal import console
     from requorum.deployments.run_names import SHUTDOWN, STARTUP
+    from requorum.features.power.commands import shutdown, startup
     from requorum.operations import recover as operation
-    from requorum.operations import shutdown, startup
 
     if runbook:
         console.print_lines(*operation.remaining_runbook(run, where))

@@ -8,14 +8,14 @@ from typing import TYPE_CHECKING
 
 import click
 
+from requorum.base.errors import RequorumError, UsageError
 from requorum.cli import options
-from requorum.errors import RequorumError, UsageError
 
 if TYPE_CHECKING:
     from rich.status import Status
 
-    from requorum.rehearsal import scenarios
-    from requorum.rehearsal.rehearse import Result
+    from requorum.features.rehearsal import scenarios
+    from requorum.features.rehearsal.rehearse import Result
 
 
 @click.command()
@@ -70,10 +70,10 @@ def rehearse(
     """
     from requorum.cli.render import common as render
     from requorum.cli.terminal import console
-    from requorum.etcd import binaries
+    from requorum.features.rehearsal import local_etcd, scenarios
+    from requorum.features.rehearsal.rehearse import rehearse as play
+    from requorum.hosts.etcd_programs import binaries
     from requorum.hosts.system import capabilities
-    from requorum.rehearsal import local_etcd, scenarios
-    from requorum.rehearsal.rehearse import rehearse as play
 
     if only_list:
         table = render.new_table("scenario", "damage")
@@ -116,7 +116,7 @@ def rehearse(
 
 
 def _select_scenarios(names: tuple[str, ...], every: bool, members: int) -> list[scenarios.Scenario]:
-    from requorum.rehearsal import scenarios
+    from requorum.features.rehearsal import scenarios
 
     if every:
         return [scenario for scenario in scenarios.SCENARIOS if scenario.min_members <= members]

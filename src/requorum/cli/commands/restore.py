@@ -7,15 +7,15 @@ from typing import TYPE_CHECKING
 
 import click
 
-from requorum import errors
+from requorum.base import errors
+from requorum.base.messages.suggestion import suggest
 from requorum.cli import confirm as cli_confirm
 from requorum.cli import options
 from requorum.cli.terminal import current_call
-from requorum.messages.suggestion import suggest
 
 if TYPE_CHECKING:
     from requorum.operations.hosts import HostSelection
-    from requorum.procedures.model import Plan, Purpose
+    from requorum.plans.model import Plan, Purpose
 
 
 @click.command(context_settings={"allow_extra_args": True})  # to explain a pattern that the shell has expanded
@@ -116,8 +116,8 @@ def restore(
     """
     from requorum.cli.render import common as render
     from requorum.cli.render import recovery as render_recovery
+    from requorum.features.restore import restore as operation
     from requorum.operations import hosts
-    from requorum.operations import restore as operation
 
     if extra := click.get_current_context().args:
         raise errors.UsageError(

@@ -7,10 +7,10 @@ from typing import TYPE_CHECKING
 
 import click
 
-from requorum import errors
+from requorum.base import errors
+from requorum.base.shell import shellwords
 from requorum.cli import confirm as cli_confirm
 from requorum.cli import options
-from requorum.shell import shellwords
 
 if TYPE_CHECKING:
     from requorum.operations.hosts import HostSelection
@@ -87,8 +87,8 @@ def rollback(
     from requorum.cli.render import runs
     from requorum.cli.terminal import console
     from requorum.deployments.run_names import SHUTDOWN
+    from requorum.features.power.commands import startup
     from requorum.operations import rollback as operation
-    from requorum.operations import startup
     from requorum.operations.support.run_hosts import has_inventory
     from requorum.operations.undo import undo_rollback
 

@@ -7,10 +7,10 @@ from typing import TYPE_CHECKING
 
 import click
 
-from requorum import errors
+from requorum.base import errors
+from requorum.base.errors import UsageError
 from requorum.cli import completion, options
 from requorum.cli import confirm as cli_confirm
-from requorum.errors import UsageError
 
 if TYPE_CHECKING:
     from requorum.operations.hosts import HostSelection

@@ -7,14 +7,14 @@ from typing import TYPE_CHECKING
 
 import click
 
-from requorum import errors
+from requorum.base import errors
 from requorum.cli import options
 
 if TYPE_CHECKING:
     from collections.abc import Iterator, Sequence
 
+    from requorum.features.salvage.reports import AffectedKey, Salvage
     from requorum.operations.hosts import HostSelection
-    from requorum.reports.salvage import AffectedKey, Salvage
 
 _MAX_LISTED = 20
 _ORIGINS = {
@@ -70,7 +70,7 @@ def salvage(
     Exits with 3 if anything may be missing, out of date or altered.
     """
     from requorum.cli.terminal import console, text
-    from requorum.operations import salvage as operation
+    from requorum.features.salvage import command as operation
 
     if str(target) in options.REPORT_FORMATS:
         raise errors.UsageError("`-o` names the snapshot to write", hint=f"pass `-o FILE --format {target}`")
@@ -85,8 +85,8 @@ def salvage(
 
 
 def _lines(report: Salvage) -> Iterator[str]:
+    from requorum.base.messages.phrases import format_count
     from requorum.cli.render.common import format_size
-    from requorum.messages.phrases import format_count
 
     yield (
         f"{report.path}: {format_size(report.size)}, revision {report.revision}, "

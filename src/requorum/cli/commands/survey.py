@@ -8,9 +8,9 @@ from typing import TYPE_CHECKING
 
 import click
 
+from requorum.base.errors import UsageError
+from requorum.base.messages.suggestion import Suggestion, suggest
 from requorum.cli import completion, options
-from requorum.errors import UsageError
-from requorum.messages.suggestion import Suggestion, suggest
 
 if TYPE_CHECKING:
     from requorum.operations.hosts import HostSelection
@@ -62,11 +62,11 @@ def survey(
     from requorum.cli.render import status as render_status
     from requorum.cli.render.verdict import print_verdict
     from requorum.cli.terminal import console, current_call
-    from requorum.distributions import detect
+    from requorum.deployments.distributions import detect
     from requorum.operations import hosts
     from requorum.operations import survey as operation
     from requorum.operations.support import inputs, unused_snapshots
-    from requorum.procedures.choices import Choices
+    from requorum.plans.choices import Choices
 
     obstacle, steps = "", list[Suggestion]()
     unfinished: list[Item] = []
@@ -102,8 +102,8 @@ def survey(
     else:
         from requorum.operations import plan  # these load every step, which a survey of data dirs does not need
         from requorum.operations.support.blockers import Blockers
-        from requorum.proof import next_step
-        from requorum.proof.actions import Answers
+        from requorum.plans.guidance import next_step
+        from requorum.plans.guidance.actions import Answers
 
         snapshots, wal_dirs = (*snapshots, *map(str, wal_dirs)), ()  # each member's configuration names its own WAL
         choices = Choices(powered_off=powered_off, snapshots=snapshots, seen_revision=seen_revision)

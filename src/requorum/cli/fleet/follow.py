@@ -3,11 +3,11 @@
 import contextlib
 import time
 
-from requorum import errors
+from requorum.base import errors
 from requorum.cli.fleet import output, scope
 from requorum.cli.terminal import console
-from requorum.fleet.local import records
-from requorum.fleet.local.archivers import Archivers
+from requorum.features.fleet.local import records
+from requorum.features.fleet.local.archivers import Archivers
 
 _RELOAD_SECONDS = 60
 

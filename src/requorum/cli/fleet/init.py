@@ -4,10 +4,10 @@ from pathlib import Path
 
 import click
 
+from requorum.base.messages.long_lists import abridged
+from requorum.base.messages.phrases import format_count
+from requorum.base.shell import shellwords
 from requorum.cli.fleet import options
-from requorum.messages.long_lists import abridged
-from requorum.messages.phrases import format_count
-from requorum.shell import shellwords
 
 
 @click.command()
@@ -21,7 +21,7 @@ def init(directory: Path, fleet_path: Path | None, force: bool) -> None:
     priorities to the file afterward.
     """
     from requorum.cli.terminal import console
-    from requorum.fleet.definition import init as definition
+    from requorum.features.fleet.definition import init as definition
 
     target = fleet_path or Path("fleet.yaml")
     fleet = definition.write(directory, target, force=force)

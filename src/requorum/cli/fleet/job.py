@@ -56,11 +56,11 @@ def job(
 
     from requorum.cli.fleet import output
     from requorum.cli.terminal import console
-    from requorum.fleet.engine import Task
-    from requorum.fleet.jobs import pod, protocol
-    from requorum.fleet.model import Cluster
-    from requorum.procedures.choices import Choices
-    from requorum.reports.fleet import Approval
+    from requorum.features.fleet.engine import Task
+    from requorum.features.fleet.jobs import pod, protocol
+    from requorum.features.fleet.model import Cluster
+    from requorum.features.fleet.reports import Approval
+    from requorum.plans.choices import Choices
 
     approval = Approval(digest=digest, by=approved_by, at=approved_at) if digest else None
     cluster = Cluster(name=name, inventory=Path(), select=select, management=management)

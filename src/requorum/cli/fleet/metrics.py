@@ -6,12 +6,12 @@ from pathlib import Path
 
 from prometheus_client import CollectorRegistry, Gauge, generate_latest
 
+from requorum.base.errors import RequorumError
 from requorum.cli.terminal import console
-from requorum.errors import RequorumError
-from requorum.fleet.results import seconds
-from requorum.fleet.workflows.table import RANK
+from requorum.features.fleet.reports import FleetReport
+from requorum.features.fleet.results import seconds
+from requorum.features.fleet.workflows.table import RANK
 from requorum.hosts.system.files import write_durably
-from requorum.reports.fleet import FleetReport
 
 _CLUSTER = "etcd_cluster"
 _GAUGES = {

@@ -14,7 +14,7 @@ from requorum.cli.option_groups import OptionGroup
 from requorum.cli.options import F
 
 if TYPE_CHECKING:
-    from requorum.procedures.choices import Choices
+    from requorum.plans.choices import Choices
 
 fleet_file = click.option(
     "-f",
@@ -122,7 +122,7 @@ def batch(work: str, timeout: str) -> Callable[[F], F]:
 
 def choices(values: Mapping[str, Any]) -> "Choices":
     """Return the evidence and decisions among a command's options. A saved plan may be used from another directory."""
-    from requorum.procedures.choices import Choices
+    from requorum.plans.choices import Choices
 
     names = {"source", "powered_off", "without", "seen_revision", "drop_leased_keys"}
     given = {name: values[name] for name in values.keys() & names}

@@ -3,16 +3,16 @@
 from collections.abc import Sequence
 from dataclasses import replace
 
+from requorum.base.messages.long_lists import abridged
+from requorum.base.messages.phrases import format_count
 from requorum.cli import options
 from requorum.cli.fleet import metrics, page, rows
 from requorum.cli.fleet.scope import Values
 from requorum.cli.terminal import console, text
 from requorum.cli.terminal.current_call import CallOptions
-from requorum.fleet.engine import Scope
-from requorum.fleet.model import Cluster
-from requorum.messages.long_lists import abridged
-from requorum.messages.phrases import format_count
-from requorum.reports.fleet import ClusterResult, FleetReport, FleetRow
+from requorum.features.fleet.engine import Scope
+from requorum.features.fleet.model import Cluster
+from requorum.features.fleet.reports import ClusterResult, FleetReport, FleetRow
 
 _SCREEN_ROWS = 20
 """The number of rows after which a terminal omits the clusters that are ok."""

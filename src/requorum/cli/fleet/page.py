@@ -7,12 +7,12 @@ import re
 from collections.abc import Iterable
 from importlib import resources
 
+from requorum.base.errors import RequorumError
+from requorum.base.messages.phrases import format_count
 from requorum.cli.fleet import rows
 from requorum.cli.terminal.text import printable
-from requorum.errors import RequorumError
-from requorum.fleet.results import now
-from requorum.messages.phrases import format_count
-from requorum.reports.fleet import ClusterState, FleetReport, FleetRow
+from requorum.features.fleet.reports import ClusterState, FleetReport, FleetRow
+from requorum.features.fleet.results import now
 
 STALE_SECONDS = 3600
 """The age at which the page warns that it is old, unless checks are more frequent."""

@@ -4,12 +4,12 @@ import sys
 import time
 from collections.abc import Mapping
 
+from requorum.base.messages.phrases import format_count, format_duration
 from requorum.cli import log
 from requorum.cli.fleet import rows
 from requorum.cli.terminal import console, waiting
-from requorum.fleet.engine import Progress
-from requorum.messages.phrases import format_count, format_duration
-from requorum.reports.fleet import ClusterResult, ClusterState, Operation
+from requorum.features.fleet.engine import Progress
+from requorum.features.fleet.reports import ClusterResult, ClusterState, Operation
 
 _VERBS = {
     "check": "checking",

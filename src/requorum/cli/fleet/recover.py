@@ -40,7 +40,7 @@ def recover(timeout: float, wait: float, restart: bool, dry_run: bool, yes: bool
     """
     from requorum.cli.fleet import output, scope
     from requorum.cli.fleet.output import print_preview
-    from requorum.fleet.workflows import recover as workflow
+    from requorum.features.fleet.workflows import recover as workflow
 
     operator = replace(
         cli_confirm.make_operator(yes, confirm), ask=lambda text, name: cli_confirm.ask_any_name(text, [name], "fleet")
@@ -83,7 +83,7 @@ def approve(cluster: str, digest: str, dry_run: bool, wait: float, yes: bool, co
     In a script, pass --digest, so that a newer plan cannot run in place of the one that was reviewed.
     """
     from requorum.cli.fleet import output, saved_plan, scope
-    from requorum.fleet.workflows import approve as workflow
+    from requorum.features.fleet.workflows import approve as workflow
 
     how = values["output"]
     show = partial(

@@ -5,8 +5,8 @@ from collections.abc import Iterable
 from datetime import datetime
 from typing import Literal, get_args
 
-from requorum.messages.phrases import format_duration
-from requorum.reports.fleet import ClusterState, FleetReport, FleetRow
+from requorum.base.messages.phrases import format_duration
+from requorum.features.fleet.reports import ClusterState, FleetReport, FleetRow
 
 Severity = Literal["problem", "attention", "running", "good"]
 _SEVERITIES: dict[ClusterState, Severity] = {

@@ -1,13 +1,13 @@
 """Print a saved plan for the operator who approves it."""
 
+from requorum.base.messages.long_lists import grouped_warnings
+from requorum.base.messages.reasons import reasons_of
 from requorum.cli.render import recovery as render_recovery
 from requorum.cli.terminal import console
-from requorum.messages.long_lists import grouped_warnings
-from requorum.messages.reasons import reasons_of
-from requorum.procedures import discarded
-from requorum.procedures.model import Plan
-from requorum.reports.fleet import PlanSummary
-from requorum.run.engine import runbook
+from requorum.features.fleet.reports import PlanSummary
+from requorum.plans import discarded
+from requorum.plans.model import Plan
+from requorum.runs.engine import runbook
 
 
 def print_plan(plan: Plan, summary: PlanSummary, *, commands: bool, err: bool) -> None:

@@ -4,12 +4,12 @@ from typing import TYPE_CHECKING, Any
 
 import click
 
-from requorum import errors
+from requorum.base import errors
+from requorum.base.shell import shellwords
 from requorum.cli.fleet import options
-from requorum.shell import shellwords
 
 if TYPE_CHECKING:
-    from requorum.fleet.jobs.manifests import Skipped
+    from requorum.features.fleet.jobs.manifests import Skipped
 
 _engine = click.option("--engine", type=click.Choice(["kubernetes"]), default="kubernetes", hidden=True)
 """Lets a script pass ``--engine kubernetes`` to every fleet command."""
@@ -33,7 +33,7 @@ def schedule(remove: bool, **values: Any) -> int:
     """
     from requorum.cli.fleet import scope
     from requorum.cli.terminal import console
-    from requorum.fleet.jobs import namespace
+    from requorum.features.fleet.jobs import namespace
 
     fleet, clusters = scope.select(values)
     skipped: list[str] = []
@@ -66,7 +66,7 @@ def manifests(output: str, **values: Any) -> int:
     from requorum.cli.fleet import scope
     from requorum.cli.render import common as render
     from requorum.cli.terminal import console
-    from requorum.fleet.jobs.manifests import everything
+    from requorum.features.fleet.jobs.manifests import everything
 
     fleet, clusters = scope.select(values)
     skipped: list[str] = []

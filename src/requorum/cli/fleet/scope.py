@@ -10,20 +10,20 @@ from typing import TYPE_CHECKING, Any
 import click
 from click.core import ParameterSource
 
+from requorum.base.errors import INTERRUPTED, RequorumError, UsageError
 from requorum.cli import auth_options, options
 from requorum.cli.fleet import metrics, page
 from requorum.cli.fleet.progress import FleetProgress
 from requorum.cli.terminal import console, current_call
 from requorum.cli.terminal.failures import print_error
-from requorum.errors import INTERRUPTED, RequorumError, UsageError
-from requorum.fleet.definition import fleet_file, selection
-from requorum.fleet.engine import Engine, Scope
-from requorum.fleet.local import records
-from requorum.fleet.model import Cluster, Fleet, JobSettings
+from requorum.features.fleet.definition import fleet_file, selection
+from requorum.features.fleet.engine import Engine, Scope
+from requorum.features.fleet.local import records
+from requorum.features.fleet.model import Cluster, Fleet, JobSettings
 from requorum.operations.hosts import HostSelection
 
 if TYPE_CHECKING:
-    from requorum.fleet.jobs.client import Target
+    from requorum.features.fleet.jobs.client import Target
 
 Values = Mapping[str, Any]
 """The values of a command's options from :mod:`.options`, by parameter name."""
@@ -78,7 +78,7 @@ def _select(fleet: Fleet, values: Values) -> tuple[Fleet, tuple[Cluster, ...]]:
 
 def target(fleet: Fleet, values: Values) -> Target:
     """Return the location of the management cluster."""
-    from requorum.fleet.jobs.client import Target
+    from requorum.features.fleet.jobs.client import Target
 
     return Target(kubeconfig=values["kubeconfig"], context=values["context"] or fleet.kubernetes.context)
 
@@ -99,7 +99,7 @@ def open_scope(values: Values, *, runs_tasks: bool = True) -> Iterator[Scope]:
         login_args: tuple[str, ...] = ()
         fleet, clusters, unusable = _select_usable(values)
         if values["engine"] == "kubernetes":
-            from requorum.fleet.jobs.engine import JobEngine
+            from requorum.features.fleet.jobs.engine import JobEngine
 
             reject(
                 _LOCAL_ONLY, "the local engine", "omit it; Jobs get their settings from the inventories and the Secrets"
@@ -109,7 +109,7 @@ def open_scope(values: Values, *, runs_tasks: bool = True) -> Iterator[Scope]:
             )
             engine = stack.enter_context(jobs)
         else:
-            from requorum.fleet.local.engine import LocalEngine
+            from requorum.features.fleet.local.engine import LocalEngine
 
             reject(KUBERNETES_ONLY, "the Kubernetes engine", "add `--engine kubernetes`")
             where = connection(values)

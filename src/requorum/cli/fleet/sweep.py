@@ -91,7 +91,7 @@ def status(**values: Any) -> int:
     Exits with the code of the worst cluster. An overdue cluster counts as 3.
     """
     from requorum.cli.fleet import output, scope
-    from requorum.fleet.workflows import status as workflow
+    from requorum.features.fleet.workflows import status as workflow
 
     with scope.open_scope(values, runs_tasks=False) as selected:
         return output.report(workflow.status(selected), selected, values)
@@ -99,7 +99,7 @@ def status(**values: Any) -> int:
 
 def _sweep(operation: Literal["check", "survey", "backup", "archive"], values: dict[str, Any]) -> int:
     from requorum.cli.fleet import output, scope
-    from requorum.fleet.workflows.sweep import sweep
+    from requorum.features.fleet.workflows.sweep import sweep
 
     with scope.open_scope(values) as selected:
         report = sweep(

@@ -5,8 +5,8 @@ import os
 from dataclasses import dataclass, replace
 from pathlib import Path
 
+from requorum.base.errors import RequorumError, UsageError
 from requorum.deployments.controlplane.programs import API_SERVER
-from requorum.errors import RequorumError, UsageError
 from requorum.hosts import activity
 from requorum.hosts.parallel import parallel_map
 from requorum.operations import check, hosts, join, plan, regenerate
@@ -15,14 +15,14 @@ from requorum.operations.check import CheckResult
 from requorum.operations.hosts import ClusterAccess, HostSelection
 from requorum.operations.operator import Operator
 from requorum.operations.support.blockers import Blockers
-from requorum.procedures import planning
-from requorum.procedures.choices import Choices
-from requorum.procedures.model import PlanHost
-from requorum.proof import access
-from requorum.proof.actions import Answers, Run, Situation
+from requorum.plans import planning
+from requorum.plans.choices import Choices
+from requorum.plans.guidance.actions import Answers, Run, Situation
+from requorum.plans.model import PlanHost
 from requorum.reports.survey import SurveyAndVerdict
-from requorum.run.engine import precheck
-from requorum.run.steps.common import start_services
+from requorum.runs.engine import precheck
+from requorum.runs.steps.common import start_services
+from requorum.runs.verify import access
 from requorum.verdict.checks import packing
 
 

@@ -2,7 +2,7 @@
 
 Invariants:
 
-1. The guide chooses nothing. Every step is the value of :func:`requorum.proof.next_step.next_action`.
+1. The guide chooses nothing. Every step is the value of :func:`requorum.plans.guidance.next_step.next_action`.
 2. It changes hosts only by running the commands that it shows, each with its own confirmations.
 """
 
@@ -13,22 +13,22 @@ from dataclasses import dataclass, replace
 
 import click
 
-from requorum import errors
+from requorum.base import errors
+from requorum.base.errors import Refused, RequorumError, Unreachable, UsageError
+from requorum.base.messages.hint import Hint
+from requorum.base.messages.phrases import join_names
+from requorum.base.messages.suggestion import Suggestion, suggest
+from requorum.base.shell import shellwords
 from requorum.cli import options
 from requorum.cli.guide import looking, prompts, screens
 from requorum.cli.guide.looking import Look
 from requorum.cli.render import guided
 from requorum.cli.terminal import console, current_call, shown
-from requorum.errors import Refused, RequorumError, Unreachable, UsageError
 from requorum.hosts import interrupts
-from requorum.messages.hint import Hint
-from requorum.messages.phrases import join_names
-from requorum.messages.suggestion import Suggestion, suggest
 from requorum.operations.hosts import HostSelection
-from requorum.proof import next_step
-from requorum.proof.actions import NO_ANSWERS, Action, Answers, Ask, Done, Fix, Run, Wait
-from requorum.run.state import lock
-from requorum.shell import shellwords
+from requorum.plans.guidance import next_step
+from requorum.plans.guidance.actions import NO_ANSWERS, Action, Answers, Ask, Done, Fix, Run, Wait
+from requorum.runs.state import lock
 from requorum.verdict.checks import node
 from requorum.verdict.model import Finding
 

@@ -7,12 +7,12 @@ from pathlib import Path
 
 import click
 
+from requorum.base.errors import UsageError
 from requorum.cli import confirm, options
 from requorum.cli.terminal import console
-from requorum.errors import UsageError
 from requorum.inventory import find, kit_file
 from requorum.operations.hosts import HostSelection
-from requorum.proof.actions import ENTER, YES, Answers, Ask, Fix, Wait, after_kit, after_text
+from requorum.plans.guidance.actions import ENTER, YES, Answers, Ask, Fix, Wait, after_kit, after_text
 
 _STOP = "stop"
 

@@ -3,19 +3,20 @@
 from collections.abc import Callable, Sequence
 from dataclasses import replace
 
-from requorum import errors
+from requorum.base import errors
 from requorum.cli.guide import looking
 from requorum.cli.guide.looking import Look
 from requorum.cli.render import contents as render_contents
 from requorum.cli.render import guided
 from requorum.cli.render.verdict import print_sources
 from requorum.cli.terminal import console, shown
+from requorum.features.objects.commands import forks
 from requorum.operations import hosts
 from requorum.operations.hosts import HostSelection
-from requorum.operations.support import contents, forks, unused_snapshots
-from requorum.procedures import gates
-from requorum.proof import next_step
-from requorum.proof.actions import Action, Answers, Ask, Fix, Run, Wait, Way
+from requorum.operations.support import contents, unused_snapshots
+from requorum.plans import gates
+from requorum.plans.guidance import next_step
+from requorum.plans.guidance.actions import Action, Answers, Ask, Fix, Run, Wait, Way
 from requorum.reports.contents import Fork
 from requorum.verdict import model
 from requorum.verdict.checks import node

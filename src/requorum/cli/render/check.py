@@ -3,12 +3,12 @@
 from collections.abc import Sequence
 from dataclasses import replace
 
+from requorum.base.messages import display_names
+from requorum.base.messages.phrases import format_count, format_duration, join_names
 from requorum.cli.render import common as render
 from requorum.cli.render import finding_groups
 from requorum.cli.terminal import console
 from requorum.inventory.inventory import Accepted
-from requorum.messages import display_names
-from requorum.messages.phrases import format_count, format_duration, join_names
 from requorum.operations.check import CheckResult
 from requorum.reports.ready import Ready, RestoreEstimate
 from requorum.verdict.explain.summary import format_ago

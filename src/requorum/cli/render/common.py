@@ -6,15 +6,15 @@ from typing import TYPE_CHECKING, Any
 import msgspec
 from rich.table import Table
 
+from requorum.base.messages.long_lists import grouped_warnings
+from requorum.base.messages.reasons import reasons_of
+from requorum.base.messages.suggestion import Suggestion
 from requorum.cli import options
 from requorum.cli.terminal import console, current_call
-from requorum.messages.long_lists import grouped_warnings
-from requorum.messages.reasons import reasons_of
-from requorum.messages.suggestion import Suggestion
 
 if TYPE_CHECKING:
-    from requorum.procedures.model import Plan
-    from requorum.proof.prove import Proof
+    from requorum.plans.model import Plan
+    from requorum.runs.verify.prove import Proof
 
 
 def print_data(value: Any, output_format: str, names: Sequence[str] = ()) -> None:
@@ -36,7 +36,7 @@ def print_data(value: Any, output_format: str, names: Sequence[str] = ()) -> Non
     if output_format == "json":
         console.print_document(console.escape_json(json) + "\n")
         return
-    from requorum.serialization import yaml_writer
+    from requorum.base.serialization import yaml_writer
 
     printable = all(line.isprintable() for line in json.split("\n"))
     console.print_document(yaml_writer.report(msgspec.to_builtins(value), allow_unicode=printable))

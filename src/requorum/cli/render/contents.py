@@ -3,14 +3,14 @@
 import datetime
 from collections.abc import Iterator, Sequence
 
+from requorum.base.messages.phrases import format_count, join_names
 from requorum.cli.terminal import shown, text
 from requorum.cli.terminal.console import Screen
-from requorum.history.losses.reading import printable
-from requorum.history.objects.forks import MAX_EXAMPLES, Divergence, ForkPoint, KindCount, OwnChanges
-from requorum.history.objects.times import MAX_LEASE_PERIOD_SECONDS
-from requorum.kubernetes.storage import keys
-from requorum.messages.phrases import format_count, join_names
+from requorum.features.objects.forks import MAX_EXAMPLES, Divergence, ForkPoint, KindCount, OwnChanges
+from requorum.features.objects.times import MAX_LEASE_PERIOD_SECONDS
 from requorum.reports.contents import Fork, ForkComparison, Kept, Side
+from requorum.runs.losses.reading import printable
+from requorum.survey.kubernetes import keys
 from requorum.verdict.explain.summary import format_ago
 from requorum.verdict.model import Verdict
 

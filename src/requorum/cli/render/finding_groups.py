@@ -4,7 +4,7 @@ from collections.abc import Callable, Hashable, Iterable, Mapping, Sequence
 from dataclasses import replace
 
 from requorum.cli.terminal import console
-from requorum.evidence.model import Survey, Unknown
+from requorum.survey.evidence.model import Survey, Unknown
 from requorum.verdict.codes import FINDINGS, FindingCode
 from requorum.verdict.model import Finding
 

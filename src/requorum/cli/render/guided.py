@@ -10,11 +10,11 @@ import textwrap
 from collections.abc import Callable, Iterable, Sequence
 from dataclasses import dataclass, replace
 
+from requorum.base.messages.long_lists import grouped_fixes, merge_certificates
 from requorum.cli.render import finding_groups
 from requorum.cli.render.verdict import MAX_ROWS, file_state, member_table, print_cause, verdict_line
 from requorum.cli.terminal import console, shown
-from requorum.evidence.model import Survey
-from requorum.messages.long_lists import grouped_fixes, merge_certificates
+from requorum.survey.evidence.model import Survey
 from requorum.verdict import model
 from requorum.verdict.cause import FILE_DAMAGE, states
 from requorum.verdict.codes import FINDINGS

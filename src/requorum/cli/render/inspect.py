@@ -5,11 +5,11 @@ from typing import Any
 
 import msgspec
 
+from requorum.base.messages import display_names
 from requorum.cli.render import common as render
 from requorum.cli.terminal import console
-from requorum.evidence.model import DbEvidence, ReplayResult, Unknown
-from requorum.evidence.packing import Packing
-from requorum.messages import display_names
+from requorum.survey.evidence.model import DbEvidence, ReplayResult, Unknown
+from requorum.survey.evidence.packing import Packing
 
 MAX_SHOWN = 10
 """The maximum number of faults or term ranges to print. JSON output includes all of them."""

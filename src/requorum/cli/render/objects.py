@@ -2,13 +2,13 @@
 
 from collections.abc import Iterable, Iterator
 
+from requorum.base.messages.phrases import format_count
+from requorum.base.serialization import yaml_writer
 from requorum.cli.terminal import console, text
-from requorum.etcdfiles.replay.past.versions import INFERRED
-from requorum.history.objects.times import describe_bounds
-from requorum.kubernetes.storage import keys
-from requorum.messages.phrases import format_count
-from requorum.reports.objects import DeletionBurst, Diff, Extraction, ObjectHistory
-from requorum.serialization import yaml_writer
+from requorum.etcd.replay.past.versions import INFERRED
+from requorum.features.objects.reports import DeletionBurst, Diff, Extraction, ObjectHistory
+from requorum.features.objects.times import describe_bounds
+from requorum.survey.kubernetes import keys
 
 MAX_VERSIONS, _MAX_DELETIONS = 500, 30
 

@@ -3,25 +3,25 @@
 from collections.abc import Iterable, Mapping, Sequence
 from dataclasses import replace
 
-from requorum import errors
+from requorum.base import errors
+from requorum.base.messages.long_lists import abridged, abridged_warnings, group_subjects
+from requorum.base.messages.reasons import reasons_of
+from requorum.base.shell import shellwords
+from requorum.base.shell.shellwords import quote
 from requorum.cli import options
 from requorum.cli.render import common as render
 from requorum.cli.render.verdict import print_verdict
 from requorum.cli.terminal import console
 from requorum.cli.terminal.current_call import CallOptions
-from requorum.evidence.shutdown_record import ShutdownRecord
-from requorum.messages.long_lists import abridged, abridged_warnings, group_subjects
-from requorum.messages.reasons import reasons_of
-from requorum.procedures.choices import Choices
-from requorum.procedures.model import Plan
-from requorum.procedures.shutdown import power_off_groups
-from requorum.proof import next_step
-from requorum.proof.actions import Answers, Situation
+from requorum.features.power.plans.shutdown import power_off_groups
+from requorum.plans.choices import Choices
+from requorum.plans.guidance import next_step
+from requorum.plans.guidance.actions import Answers, Situation
+from requorum.plans.model import Plan
 from requorum.reports.power import Maintenance, MaintenanceAction, Shutdown, Startup
 from requorum.reports.survey import SurveyAndVerdict
-from requorum.run.engine import runbook
-from requorum.shell import shellwords
-from requorum.shell.shellwords import quote
+from requorum.runs.engine import runbook
+from requorum.survey.evidence.shutdown_record import ShutdownRecord
 from requorum.verdict.cluster.shutdown_record import format_time
 
 

@@ -13,7 +13,7 @@ from requorum.cli.render import common as render
 from requorum.cli.terminal import console as terminal_console
 from requorum.cli.terminal import shown, waiting
 from requorum.hosts import interrupts
-from requorum.procedures.model import Step
+from requorum.plans.model import Step
 
 _STANDARD_COLUMNS = 80
 _MARKS = {"done": ("ok", "green"), "failed": ("failed", "bold red"), "undone": ("ok", "green")}

@@ -6,13 +6,13 @@ from collections.abc import Iterator, Sequence
 from markdown_it import MarkdownIt
 
 from requorum import __version__
+from requorum.base.messages import display_names
+from requorum.base.messages.long_lists import group_subjects
+from requorum.base.messages.phrases import format_duration
+from requorum.base.shell import shellwords
 from requorum.cli.render.check import READINESS_LABELS, describe_restore
 from requorum.cli.terminal import console, wrapping
-from requorum.messages import display_names
-from requorum.messages.long_lists import group_subjects
-from requorum.messages.phrases import format_duration
 from requorum.reports.ready import Ready, ReadyHost
-from requorum.shell import shellwords
 
 COLUMNS = 88
 """The maximum line length for commands printed on A4 or Letter paper."""

@@ -3,7 +3,12 @@
 from collections.abc import Iterable, Iterator, Sequence
 from dataclasses import replace
 
-from requorum import errors
+from requorum.base import errors
+from requorum.base.messages.long_lists import grouped_warnings
+from requorum.base.messages.phrases import format_count, format_duration, join_names
+from requorum.base.messages.reasons import Reason, reasons_of
+from requorum.base.shell import shellwords
+from requorum.base.shell.shellwords import operand
 from requorum.cli import options
 from requorum.cli.render import common as render
 from requorum.cli.render import guided
@@ -11,21 +16,16 @@ from requorum.cli.render import power as render_power
 from requorum.cli.render.contents import describe_kept
 from requorum.cli.render.verdict import print_cause, print_outcome, print_verdict
 from requorum.cli.terminal import console, current_call, shown
-from requorum.datafiles import workspace
-from requorum.history.losses.model import suffix
-from requorum.messages.long_lists import grouped_warnings
-from requorum.messages.phrases import format_count, format_duration, join_names
-from requorum.messages.reasons import Reason, reasons_of
-from requorum.procedures import discarded, key_files, leased_keys, outage, purposes, repairs, restore
-from requorum.procedures.model import Plan
-from requorum.procedures.recover import ONE_HOST_AT_A_TIME, QUOTA_NOTE
+from requorum.plans import discarded, key_files, leased_keys, outage, purposes, repairs, restore
+from requorum.plans.losses import suffix
+from requorum.plans.model import Plan
+from requorum.plans.recover import ONE_HOST_AT_A_TIME, QUOTA_NOTE
 from requorum.reports.plan import PlanReport
 from requorum.reports.runs import DrillResult, Recovery
-from requorum.run.engine import runbook
-from requorum.run.steps.common import confirm
-from requorum.run.support import mirrors
-from requorum.shell import shellwords
-from requorum.shell.shellwords import operand
+from requorum.runs.engine import runbook
+from requorum.runs.steps.common import confirm
+from requorum.runs.support import mirrors
+from requorum.survey.datafiles import workspace
 from requorum.verdict.explain.summary import summarize
 from requorum.verdict.explain.text import format_since
 from requorum.verdict.model import UNDECIDED

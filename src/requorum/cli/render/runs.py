@@ -2,15 +2,15 @@
 
 from collections.abc import Sequence
 
+from requorum.base.messages import display_names
+from requorum.base.messages.long_lists import group_subjects
+from requorum.base.messages.phrases import format_duration
+from requorum.base.shell import shellwords
 from requorum.cli.render import common as render
 from requorum.cli.terminal import console
-from requorum.history.losses.model import suffix
-from requorum.messages import display_names
-from requorum.messages.long_lists import group_subjects
-from requorum.messages.phrases import format_duration
+from requorum.plans.losses import suffix
 from requorum.reports.runs import Cleaned, Cleanup, Rollback, RollbackPreview, RunOnHosts, RunRow, Runs
-from requorum.run.history.writes import UNKNOWN, Count
-from requorum.shell import shellwords
+from requorum.runs.history.writes import UNKNOWN, Count
 
 
 def print_runs(report: Runs, *, detailed: bool, host_args: Sequence[str] = ()) -> None:

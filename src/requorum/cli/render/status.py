@@ -2,10 +2,10 @@
 
 from collections.abc import Sequence
 
+from requorum.base.messages.long_lists import group_subjects
+from requorum.base.messages.phrases import format_duration
 from requorum.cli.render import common as render
 from requorum.cli.terminal import console
-from requorum.messages.long_lists import group_subjects
-from requorum.messages.phrases import format_duration
 from requorum.reports.status import Item, Status
 
 _STYLES = {"unfinished-run": "bold red", "fence": "bold red", "lock": "yellow", "hook": "yellow"}

@@ -6,15 +6,15 @@ from dataclasses import dataclass, replace
 
 from rich.table import Table
 
+from requorum.base.messages.phrases import format_count
+from requorum.base.shell.shellwords import quote
 from requorum.cli.render import finding_groups
 from requorum.cli.render.common import new_table
 from requorum.cli.terminal import console
-from requorum.evidence.member_state import is_examined
-from requorum.evidence.model import SHORT_END, DbEvidence, MemberEvidence, Survey, Unknown
-from requorum.evidence.revision_bumps import may_include_bump
-from requorum.messages.phrases import format_count
 from requorum.reports.status import Item
-from requorum.shell.shellwords import quote
+from requorum.survey.evidence.member_state import is_examined
+from requorum.survey.evidence.model import SHORT_END, DbEvidence, MemberEvidence, Survey, Unknown
+from requorum.survey.evidence.revision_bumps import may_include_bump
 from requorum.verdict import model
 from requorum.verdict.cause import FILE_DAMAGE, states
 from requorum.verdict.checks.leftovers import set_aside_paths, unfinished_run_findings

@@ -19,11 +19,11 @@ from rich.segment import Segment
 from rich.table import Table
 from rich.text import Text
 
+from requorum.base.shell import shellwords
 from requorum.cli import log
 from requorum.cli.terminal import current_call, narrow_tables, wrapping
 from requorum.cli.terminal.text import SPACES
 from requorum.cli.terminal.text import printable as printable  # re-exported
-from requorum.shell import shellwords
 
 
 def escape_json(json: str) -> str:

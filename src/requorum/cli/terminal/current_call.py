@@ -11,11 +11,11 @@ from dataclasses import dataclass, replace
 
 import click
 
+from requorum.base.messages.suggestion import Suggestion, suggest
+from requorum.base.shell import shellwords
 from requorum.cli import auth_options, registry
 from requorum.cli.terminal import wrapping
-from requorum.evidence.stores import BACKUP_ID
-from requorum.messages.suggestion import Suggestion, suggest
-from requorum.shell import shellwords
+from requorum.survey.evidence.stores import BACKUP_ID
 
 _Option = tuple[str, ...]
 """A flag, followed by its value if it takes one."""

@@ -4,12 +4,12 @@ import re
 from collections.abc import Sequence
 from dataclasses import asdict
 
+from requorum.base.errors import Refused, RequorumError
+from requorum.base.messages.error_codes import ErrorCode
+from requorum.base.messages.hint import Hint
+from requorum.base.messages.suggestion import KEY_NEEDED, Suggestion, suggest
 from requorum.cli import log
 from requorum.cli.terminal import current_call
-from requorum.errors import Refused, RequorumError
-from requorum.messages.error_codes import ErrorCode
-from requorum.messages.hint import Hint
-from requorum.messages.suggestion import KEY_NEEDED, Suggestion, suggest
 
 _ASIDE = re.compile(r" \(((?:[^()]|\([^()]*\))*)\)")
 """Text in parentheses, which may contain one more level of them."""

@@ -14,12 +14,12 @@ from collections.abc import Callable, Iterator, Mapping, Sequence
 
 import click.termui
 
+from requorum.base.messages.long_lists import abridged
+from requorum.base.messages.phrases import format_duration
 from requorum.cli import log
 from requorum.cli.terminal import text
 from requorum.hosts import activity
 from requorum.hosts.activity import Transfer
-from requorum.messages.long_lists import abridged
-from requorum.messages.phrases import format_duration
 
 QUIET_SECONDS = 2.0
 """The time without output after which the status lines appear."""

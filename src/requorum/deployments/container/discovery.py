@@ -12,6 +12,7 @@ from dataclasses import replace
 from typing import Any
 from urllib.parse import urlsplit
 
+from requorum.base.errors import RequorumError
 from requorum.deployments import command, hostfile, settings
 from requorum.deployments.config import MemberConfig
 from requorum.deployments.container import options, restarts
@@ -19,7 +20,6 @@ from requorum.deployments.container.values import ContainerDeployment, RunComman
 from requorum.deployments.systemd import exec_line, unitfile, unitsettings
 from requorum.deployments.systemd.unitsettings import Invocation
 from requorum.deployments.systemd.values import SystemdDeployment
-from requorum.errors import RequorumError
 from requorum.hosts.connection import Connection
 from requorum.hosts.system import commands
 

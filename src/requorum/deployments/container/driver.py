@@ -13,6 +13,7 @@ from collections.abc import Collection, Mapping, Sequence
 from dataclasses import replace
 from pathlib import Path
 
+from requorum.base.errors import RequorumError
 from requorum.deployments import hostfile, settings
 from requorum.deployments.config import MemberConfig
 from requorum.deployments.container import discovery, engines, options, restarts
@@ -21,7 +22,6 @@ from requorum.deployments.systemd import driver as systemd
 from requorum.deployments.systemd import old_drop_in
 from requorum.deployments.systemd.editing import Written
 from requorum.deployments.systemd.values import SystemdDeployment
-from requorum.errors import RequorumError
 from requorum.hosts.connection import Connection
 from requorum.hosts.system import commands, cri, net, processes, unit_endings
 from requorum.hosts.system import systemd as system_systemd

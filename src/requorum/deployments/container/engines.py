@@ -10,8 +10,8 @@ from typing import Any
 
 from requorum.deployments.container import restarts
 from requorum.deployments.container.restarts import EngineError as EngineError
-from requorum.etcd import binaries
 from requorum.hosts.connection import Connection
+from requorum.hosts.etcd_programs import binaries
 from requorum.hosts.system import commands, container_endings, container_state, ending_logs, files, net, systemd
 from requorum.hosts.system.ending import Ending
 

@@ -18,12 +18,12 @@ from typing import Any
 
 import msgspec
 
+from requorum.base.errors import RequorumError
+from requorum.base.serialization import decoding
 from requorum.deployments.container import engines, restarts
 from requorum.deployments.container.engines import Container
-from requorum.errors import RequorumError
 from requorum.hosts.connection import Connection
 from requorum.hosts.system import container_state, files, systemd
-from requorum.serialization import decoding
 
 DIRECTORY = Path("/var/lib/requorum-fences")
 GRACE_SECONDS = 10.0

@@ -3,10 +3,10 @@
 import os
 from collections.abc import Mapping
 
+from requorum.base.shell.shellwords import THEN, Line, line, operands
 from requorum.deployments.config import MemberConfig
 from requorum.deployments.container.values import ContainerDeployment
 from requorum.deployments.systemd import manual_commands as systemd
-from requorum.shell.shellwords import THEN, Line, line, operands
 
 
 def fence_location(deployment: ContainerDeployment) -> str:

@@ -9,10 +9,10 @@ import posixpath
 import re
 from collections.abc import Mapping, Sequence
 
+from requorum.base.errors import RequorumError
 from requorum.deployments import hostfile
 from requorum.deployments.command import DATA_DIRS_HINT
 from requorum.deployments.container.values import RunCommand
-from requorum.errors import RequorumError
 
 ENGINES = ("docker", "podman", "nerdctl")
 SHORT_OPTIONS = {

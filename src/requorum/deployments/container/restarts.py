@@ -10,13 +10,13 @@ import re
 from collections.abc import Sequence
 from pathlib import Path
 
+from requorum.base.errors import RequorumError
+from requorum.base.messages.hint import Hint
+from requorum.base.messages.suggestion import on_host, suggest
+from requorum.base.shell.shellwords import quote
 from requorum.deployments.container.values import RunCommand
-from requorum.errors import RequorumError
 from requorum.hosts.connection import Connection
 from requorum.hosts.system import commands
-from requorum.messages.hint import Hint
-from requorum.messages.suggestion import on_host, suggest
-from requorum.shell.shellwords import quote
 
 REMOVE_SECONDS = 120.0
 QUERY_SECONDS = 30.0

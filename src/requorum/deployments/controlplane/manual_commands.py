@@ -3,11 +3,11 @@
 from collections.abc import Iterator, Sequence
 from pathlib import Path
 
+from requorum.base.shell.shellwords import INTO, THEN, Line, line
 from requorum.deployments.container import fences
 from requorum.deployments.controlplane.components import unit_names
 from requorum.deployments.controlplane.values import Service
 from requorum.deployments.systemd.manual_commands import RELOAD, fence_drop_in, systemctl
-from requorum.shell.shellwords import INTO, THEN, Line, line
 
 
 def fence(services: Sequence[Service], run: str) -> Iterator[Line]:

@@ -9,16 +9,16 @@ from collections.abc import Sequence
 from dataclasses import dataclass
 from pathlib import Path
 
+from requorum.base.errors import RequorumError, Unreachable
+from requorum.base.runtime.polling import attempts
 from requorum.deployments import manifest, parked_manifests
 from requorum.deployments.controlplane import scripts
 from requorum.deployments.controlplane.programs import COMPONENTS, Launch, State, identify
 from requorum.deployments.kubelet import Kubelet
 from requorum.deployments.staticpod.values import ControlPod
-from requorum.errors import RequorumError, Unreachable
 from requorum.hosts.connection import Connection
 from requorum.hosts.parallel import parallel_map
 from requorum.hosts.system import cri, processes
-from requorum.runtime.polling import attempts
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)

@@ -5,14 +5,14 @@ import re
 import time
 from collections.abc import Sequence
 
+from requorum.base.runtime.polling import attempts
+from requorum.base.shell.shellwords import join, operands
 from requorum.deployments.controlplane import components, programs
 from requorum.deployments.controlplane.components import Component
 from requorum.deployments.controlplane.programs import API_SERVER, Launch, State
 from requorum.deployments.staticpod.values import ControlPod
 from requorum.hosts.connection import Connection
 from requorum.hosts.system import net
-from requorum.runtime.polling import attempts
-from requorum.shell.shellwords import join, operands
 
 READY_SECONDS = 120.0
 STEADY_SECONDS = 2.0

@@ -5,9 +5,9 @@ import os
 import re
 from collections.abc import Mapping, Sequence
 
+from requorum.base.shell import words
 from requorum.deployments.command import SHELLS
 from requorum.deployments.controlplane import programs
-from requorum.shell import words
 
 _VARIABLE = re.compile(r"\$\{(\w+)\}|\$(\w+)")
 

@@ -6,12 +6,12 @@ import os
 from collections.abc import Sequence
 from pathlib import Path
 
+from requorum.base.errors import RequorumError, Unreachable
 from requorum.deployments import kubelet
 from requorum.deployments.command import ENGINES, SHELLS
 from requorum.deployments.controlplane import programs, scripts
 from requorum.deployments.controlplane.programs import Launch, State
 from requorum.deployments.controlplane.values import Service
-from requorum.errors import RequorumError, Unreachable
 from requorum.hosts.connection import Connection
 from requorum.hosts.system import commands, files, systemd
 

@@ -4,6 +4,7 @@ import posixpath
 from dataclasses import replace
 from pathlib import Path
 
+from requorum.base.errors import RequorumError
 from requorum.deployments import command, name_resolution, settings
 from requorum.deployments.config import MemberConfig
 from requorum.deployments.container import options
@@ -12,7 +13,6 @@ from requorum.deployments.existing import entrypoint
 from requorum.deployments.existing.entrypoint import Start
 from requorum.deployments.systemd import unitsettings
 from requorum.deployments.systemd.values import SystemdDeployment
-from requorum.errors import RequorumError
 from requorum.hosts.connection import Connection
 from requorum.hosts.system import files
 

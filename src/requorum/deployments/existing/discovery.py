@@ -8,6 +8,9 @@ from dataclasses import dataclass
 from pathlib import Path
 from urllib.parse import urlsplit
 
+from requorum.base.errors import RequorumError, Unreachable
+from requorum.base.shell import shell_scripts
+from requorum.base.shell.shellwords import quote
 from requorum.deployments import command
 from requorum.deployments.config import MemberConfig
 from requorum.deployments.container import engines, fences, restarts
@@ -16,13 +19,10 @@ from requorum.deployments.existing import configuration, entrypoint
 from requorum.deployments.existing.entrypoint import Start
 from requorum.deployments.existing.values import FENCE_NOTE, ContainerSpec, ExistingDeployment
 from requorum.deployments.workload import bitnami
-from requorum.errors import RequorumError, Unreachable
 from requorum.etcd import versions
 from requorum.hosts.connection import Connection
 from requorum.hosts.system import commands, files, systemd
 from requorum.hosts.workloads.base import runs_etcd
-from requorum.shell import shell_scripts
-from requorum.shell.shellwords import quote
 
 _USUAL_NAME = "etcd"
 

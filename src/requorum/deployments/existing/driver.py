@@ -14,16 +14,16 @@ from collections.abc import Collection, Mapping, Sequence
 from dataclasses import replace
 from pathlib import Path
 
+from requorum.base.errors import Refused, RequorumError
+from requorum.base.runtime.polling import wait_until
 from requorum.deployments.config import MemberConfig
 from requorum.deployments.container import engines, fences
 from requorum.deployments.container.engines import Container
 from requorum.deployments.existing import configuration, entrypoint
 from requorum.deployments.existing.values import FENCE_NOTE, ExistingDeployment
-from requorum.errors import Refused, RequorumError
 from requorum.hosts.connection import Connection
 from requorum.hosts.system import files, net, processes, systemd, unit_endings
 from requorum.hosts.system.ending import Ending
-from requorum.runtime.polling import wait_until
 
 STARTS_WHEN_UNFENCED = False
 _START_SECONDS = 15.0

@@ -5,17 +5,17 @@ import posixpath
 from collections.abc import Mapping, Sequence
 from dataclasses import dataclass, field, replace
 
+from requorum.base.errors import RequorumError
+from requorum.base.serialization import decoding
+from requorum.base.shell.expansion import UNKNOWN
+from requorum.base.shell.words import Opaque
 from requorum.deployments import command, flagnames, hostfile, settings
 from requorum.deployments.container import engines, options
 from requorum.deployments.container.engines import Container
 from requorum.deployments.workload import launch
 from requorum.deployments.wrappers import tracing
-from requorum.errors import RequorumError
 from requorum.hosts.connection import Connection
 from requorum.hosts.system import cri
-from requorum.serialization import decoding
-from requorum.shell.expansion import UNKNOWN
-from requorum.shell.words import Opaque
 
 _INITS = ("dumb-init", "tini", "tini-static", "docker-init", "podman-init", "catatonit")
 _KOLLA_CONFIG = "/var/lib/kolla/config_files/config.json"

@@ -3,11 +3,11 @@
 import os
 from collections.abc import Mapping
 
+from requorum.base.shell.shellwords import INTO, THEN, Line, line, operands
 from requorum.deployments.config import MemberConfig
 from requorum.deployments.container import fences
 from requorum.deployments.existing.values import FENCE_NOTE, ExistingDeployment
 from requorum.deployments.systemd.manual_commands import RELOAD, fence_drop_in, systemctl
-from requorum.shell.shellwords import INTO, THEN, Line, line, operands
 
 
 def fence_location(_: ExistingDeployment) -> str:

@@ -21,8 +21,8 @@ from typing import Any
 
 import yaml
 
+from requorum.base.errors import RequorumError
 from requorum.deployments import hostfile, valuetypes
-from requorum.errors import RequorumError
 
 Scalar = str | bool | int | float | None
 TAG = "tag:yaml.org,2002:"

@@ -6,9 +6,9 @@ import re
 from collections.abc import Iterable, Iterator
 from typing import Any, NamedTuple
 
+from requorum.base.errors import RequorumError
 from requorum.deployments import hostfile
 from requorum.deployments.goyaml.document import Document, Node, parse_unquoted
-from requorum.errors import RequorumError
 
 _NEEDS_NO_QUOTES = re.compile(r"(?:--)?[\w/][\w/.,:=@+-]*(?<!:)", re.ASCII)
 _NEEDS_ESCAPE = re.compile("[\x7f-\x9f\u2028\u2029\ufeff\ufffe\uffff]")

@@ -3,8 +3,8 @@
 from collections.abc import Mapping
 from typing import Any
 
+from requorum.base.errors import RequorumError
 from requorum.deployments.goyaml.document import Document, Node
-from requorum.errors import RequorumError
 
 ANY_KEY = "*"
 _TYPE_NAMES = {

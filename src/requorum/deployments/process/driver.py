@@ -11,15 +11,15 @@ from collections.abc import Mapping, Sequence
 from dataclasses import replace
 from pathlib import Path
 
+from requorum.base.errors import RequorumError
+from requorum.base.shell import shellwords
 from requorum.deployments import configfile, hazards, hostfile, settings
 from requorum.deployments.config import MemberConfig
 from requorum.deployments.process.values import ProcessDeployment, ProcessSpec
-from requorum.errors import RequorumError
-from requorum.etcdfiles import server_messages
+from requorum.etcd import server_messages
 from requorum.hosts.connection import Connection
 from requorum.hosts.system import commands, ending_logs, files, processes
 from requorum.hosts.system.ending import Ending
-from requorum.shell import shellwords
 
 FENCE_MARK = "# fenced by requorum run "
 ORIGINAL_MARK = "# the member's own file: "

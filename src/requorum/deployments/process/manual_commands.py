@@ -2,10 +2,10 @@
 
 from collections.abc import Mapping
 
+from requorum.base.shell.shellwords import BACKGROUND, INTO, Line, Syntax, comment, line, literal_pattern
 from requorum.deployments.config import MemberConfig
 from requorum.deployments.process.values import ProcessDeployment
 from requorum.hosts.system import files
-from requorum.shell.shellwords import BACKGROUND, INTO, Line, Syntax, comment, line, literal_pattern
 
 
 def fence_location(deployment: ProcessDeployment) -> str:

@@ -14,16 +14,16 @@ from collections.abc import Collection, Mapping, Sequence
 from dataclasses import replace
 from pathlib import Path
 
+from requorum.base.errors import RequorumError
+from requorum.base.runtime.polling import attempts, wait_until
 from requorum.deployments import hazards, hostfile, kubelet, manifest, parked_manifests, settings
 from requorum.deployments.config import MemberConfig
 from requorum.deployments.podvariables import Node
 from requorum.deployments.staticpod import supervision
 from requorum.deployments.staticpod.values import StaticPodDeployment, StaticPodSpec
-from requorum.errors import RequorumError
 from requorum.hosts.connection import Connection
 from requorum.hosts.system import cri, files, net, pod_logs, processes, systemd, unit_endings
 from requorum.hosts.system.ending import Ending
-from requorum.runtime.polling import attempts, wait_until
 
 DEFAULT_MANIFEST = "etcd.yaml"
 KUBELET_MAX_BYTES = 10 << 20

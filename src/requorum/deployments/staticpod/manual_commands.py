@@ -3,11 +3,11 @@
 from collections.abc import Mapping
 from pathlib import Path
 
+from requorum.base.shell.ctr import CTR, stop_containers
+from requorum.base.shell.shellwords import PIPE, THEN, Line, comment, line, matching, operands
 from requorum.deployments import parked_manifests
 from requorum.deployments.config import MemberConfig
 from requorum.deployments.staticpod.values import StaticPodDeployment
-from requorum.shell.ctr import CTR, stop_containers
-from requorum.shell.shellwords import PIPE, THEN, Line, comment, line, matching, operands
 
 
 def fence_location(deployment: StaticPodDeployment) -> str:

@@ -8,13 +8,13 @@ import re
 from dataclasses import replace
 from pathlib import Path
 
+from requorum.base.errors import RequorumError, Unreachable
 from requorum.deployments import kubelet, manifest, parked_manifests
 from requorum.deployments.kubelet import Kubelet
 from requorum.deployments.podvariables import Node
 from requorum.deployments.staticpod import cgroups, probe_faults
 from requorum.deployments.staticpod.values import Daemon, KubeletEvidence, StaticPodDeployment
 from requorum.deployments.wrappers import programs
-from requorum.errors import RequorumError, Unreachable
 from requorum.hosts.connection import Connection
 from requorum.hosts.system import commands, container_endings, cri, files, net, pod_endings, systemd, unit_endings
 from requorum.hosts.system.ending import Ending

@@ -8,19 +8,19 @@ import re
 from collections.abc import Mapping
 from dataclasses import replace
 
+from requorum.base.errors import RequorumError
+from requorum.base.messages.hint import Hint
+from requorum.base.messages.suggestion import on_host
+from requorum.base.shell.expansion import UNKNOWN
+from requorum.base.shell.shellwords import join
 from requorum.deployments import command, flagnames, settings
 from requorum.deployments.config import Hazard
 from requorum.deployments.systemd import observation
 from requorum.deployments.systemd.values import Observation, SystemdDeployment
 from requorum.deployments.wrappers import programs
 from requorum.deployments.wrappers.tracing import Start
-from requorum.errors import RequorumError
 from requorum.hosts.connection import Connection
 from requorum.hosts.system.systemd import Unit
-from requorum.messages.hint import Hint
-from requorum.messages.suggestion import on_host
-from requorum.shell.expansion import UNKNOWN
-from requorum.shell.shellwords import join
 
 _LOCATING = ("data-dir", "wal-dir", "config-file")
 _NEEDED = ("name", "initial-advertise-peer-urls", "advertise-client-urls", "force-new-cluster", *settings.PATH_SETTINGS)

@@ -8,12 +8,12 @@ from collections.abc import Mapping, Sequence
 from dataclasses import replace
 from pathlib import Path
 
+from requorum.base.errors import RequorumError
 from requorum.deployments import configfile, hostfile, settings
 from requorum.deployments.config import MemberConfig
 from requorum.deployments.systemd import finding, observation, old_drop_in, unitfile, unitsettings
 from requorum.deployments.systemd.editing import Draft, Reader
 from requorum.deployments.systemd.values import SystemdDeployment, UnitSpec
-from requorum.errors import RequorumError
 from requorum.hosts.connection import Connection
 from requorum.hosts.system import commands, files, net, processes, systemd, unit_endings
 from requorum.hosts.system.ending import Ending

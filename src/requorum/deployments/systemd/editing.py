@@ -15,14 +15,14 @@ from itertools import islice
 from pathlib import Path
 from typing import Any, cast
 
+from requorum.base.errors import RequorumError, Unreachable
+from requorum.base.shell.expansion import UNKNOWN
 from requorum.deployments import envfile, hostfile, settings
 from requorum.deployments.systemd import finding, unitfile
 from requorum.deployments.systemd.values import SystemdDeployment
 from requorum.deployments.wrappers import programs
-from requorum.errors import RequorumError, Unreachable
 from requorum.hosts.connection import Connection
 from requorum.hosts.system import files
-from requorum.shell.expansion import UNKNOWN
 
 EDITED = ("initial-cluster", "initial-cluster-state", "initial-cluster-token", "quota-backend-bytes")
 """The settings that runs change."""

@@ -4,12 +4,12 @@ import re
 from collections.abc import Mapping
 from pathlib import Path
 
+from requorum.base.shell.shellwords import INTO, THEN, Line, comment, line, operands
 from requorum.deployments.config import MemberConfig
 from requorum.deployments.settings import variable_name
 from requorum.deployments.systemd.editing import ANCHORS
 from requorum.deployments.systemd.values import SystemdDeployment
 from requorum.hosts.system import files
-from requorum.shell.shellwords import INTO, THEN, Line, comment, line, operands
 
 RELOAD = ("systemctl", "daemon-reload")
 

@@ -15,14 +15,14 @@ from urllib.parse import urlsplit
 
 import msgspec
 
+from requorum.base.serialization import decoding
+from requorum.base.shell.expansion import UNKNOWN
 from requorum.deployments import flagnames, hostfile, settings
 from requorum.deployments.systemd.values import Observation
 from requorum.deployments.wrappers import programs
 from requorum.hosts.connection import Connection
 from requorum.hosts.system import commands, files, net, systemd
 from requorum.hosts.system.systemd import Unit
-from requorum.serialization import decoding
-from requorum.shell.expansion import UNKNOWN
 
 _SECRETS = ("auth-token", "discovery-password", "discovery-token", "discovery-user", "discovery", "discovery-proxy")
 _MAX_PROCESSES = 32

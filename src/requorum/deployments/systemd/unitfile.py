@@ -8,11 +8,11 @@ import re
 from collections.abc import Iterator, Mapping, Sequence
 from dataclasses import dataclass, replace
 
+from requorum.base.errors import RequorumError
 from requorum.deployments import hostfile
 from requorum.deployments.command import SHELLS
 from requorum.deployments.systemd import exec_line
 from requorum.deployments.systemd.values import SystemdDeployment
-from requorum.errors import RequorumError
 from requorum.hosts.connection import Connection
 from requorum.hosts.system.systemd import FENCE, PREPARED, Unit
 

@@ -10,6 +10,9 @@ from itertools import takewhile
 from pathlib import Path
 from typing import NamedTuple
 
+from requorum.base.errors import RequorumError, Unreachable
+from requorum.base.shell.expansion import UNKNOWN
+from requorum.base.shell.words import Opaque
 from requorum.deployments import command, envfile, hazards, hostfile, settings
 from requorum.deployments.command import Command
 from requorum.deployments.config import Hazard, MemberConfig
@@ -19,12 +22,9 @@ from requorum.deployments.systemd.editing import EDITED, Written
 from requorum.deployments.systemd.values import SystemdDeployment
 from requorum.deployments.wrappers import programs
 from requorum.deployments.wrappers.tracing import Start, Tracer
-from requorum.errors import RequorumError, Unreachable
 from requorum.hosts.connection import Connection
 from requorum.hosts.system import systemd
 from requorum.hosts.system.systemd import Unit
-from requorum.shell.expansion import UNKNOWN
-from requorum.shell.words import Opaque
 
 _OTHER_ROOT = re.compile(
     rf"(?<![\w-])({'|'.join((*command.ENGINES, 'chroot', 'bwrap', 'nsenter', 'unshare'))})(?![\w-])"

@@ -20,21 +20,21 @@ from pathlib import Path
 
 import msgspec
 
+from requorum.base.errors import Refused, RequorumError
+from requorum.base.messages.hint import join_hints
+from requorum.base.runtime.polling import wait_until
+from requorum.base.serialization import decoding
 from requorum.deployments import advice
 from requorum.deployments.config import MemberConfig
 from requorum.deployments.run_names import MANUAL_FENCE_PREFIX
 from requorum.deployments.workload import bitnami, configuration, helper_etcd, launch, stop_hooks
 from requorum.deployments.workload.values import FENCE_NOTE, WorkloadDeployment
-from requorum.errors import Refused, RequorumError
-from requorum.etcdfiles import server_messages
+from requorum.etcd import server_messages
 from requorum.hosts.connection import Connection
 from requorum.hosts.system import commands, ending_logs, files, helper, net, ownership, processes
 from requorum.hosts.system.ending import Ending
 from requorum.hosts.workloads.base import Obstacle
 from requorum.hosts.workloads.connection import HelperConnection
-from requorum.messages.hint import join_hints
-from requorum.runtime.polling import wait_until
-from requorum.serialization import decoding
 
 STARTS_WHEN_UNFENCED = False
 _LOG_BYTES = 1 << 20

@@ -6,18 +6,18 @@ from dataclasses import dataclass, field
 from pathlib import Path
 from typing import Any, NamedTuple
 
+from requorum.base.errors import RequorumError, Unreachable
+from requorum.base.messages.phrases import join_names
+from requorum.base.shell.expansion import UNKNOWN, State
+from requorum.base.shell.words import Opaque
 from requorum.deployments import command, flagnames, hostfile, podvariables, settings
 from requorum.deployments.config import MemberConfig
 from requorum.deployments.workload import bitnami
 from requorum.deployments.wrappers import programs, tracing
-from requorum.errors import RequorumError, Unreachable
 from requorum.hosts.connection import Connection
 from requorum.hosts.system import files, helper
 from requorum.hosts.workloads.base import Description
 from requorum.hosts.workloads.connection import HelperConnection
-from requorum.messages.phrases import join_names
-from requorum.shell.expansion import UNKNOWN, State
-from requorum.shell.words import Opaque
 
 FIRST_START_ONLY = ("initial-cluster", "initial-cluster-state", "initial-cluster-token")
 LISTENERS = ("listen-client-urls", "listen-client-http-urls", "listen-peer-urls", "listen-metrics-urls")

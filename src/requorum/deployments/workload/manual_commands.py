@@ -2,10 +2,10 @@
 
 from collections.abc import Mapping
 
+from requorum.base.shell.shellwords import INTO, Line, comment, line
 from requorum.deployments.config import MemberConfig
 from requorum.deployments.workload.values import WorkloadDeployment
 from requorum.hosts.system import helper
-from requorum.shell.shellwords import INTO, Line, comment, line
 
 
 def fence_location(deployment: WorkloadDeployment) -> str:

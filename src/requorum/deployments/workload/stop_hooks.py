@@ -7,12 +7,12 @@ import re
 from collections.abc import Callable, Iterator, Sequence
 from dataclasses import dataclass, replace
 
+from requorum.base.shell import shellwords
 from requorum.deployments.config import Hazard, MemberConfig
 from requorum.deployments.workload.launch import Launch, read_text
 from requorum.hosts.system import net
 from requorum.hosts.workloads.base import Obstacle, files_run_by, text_files_in
 from requorum.hosts.workloads.connection import HelperConnection
-from requorum.shell import shellwords
 
 _REMOVAL = re.compile(r"\bmember\s+remove\b")
 _ERASURE = re.compile(r"(?<![\w.-])(?:rm|mv|unlink|shred|truncate|dd|mkfs[.\w]*|rmtree|--?delete)(?![\w.-])([^\n;&|]*)")

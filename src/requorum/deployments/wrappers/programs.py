@@ -6,11 +6,11 @@ import re
 from collections.abc import Sequence
 from pathlib import Path
 
+from requorum.base.shell.expansion import UNKNOWN, State
+from requorum.base.shell.words import Opaque
 from requorum.deployments import command, hostfile
 from requorum.hosts.connection import Connection
 from requorum.hosts.system import commands, files
-from requorum.shell.expansion import UNKNOWN, State
-from requorum.shell.words import Opaque
 
 _USER_SWITCHES = ("gosu", "su-exec", "setuidgid", "runuser", "setpriv")
 PREFIXES = (

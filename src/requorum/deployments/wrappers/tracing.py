@@ -14,14 +14,14 @@ from collections.abc import Iterable, Mapping, Sequence
 from dataclasses import dataclass, replace
 from typing import Protocol
 
+from requorum.base.shell import syntax
+from requorum.base.shell.expansion import UNKNOWN, Expander, State
+from requorum.base.shell.syntax import Block, Branch, Case, Function, Loop, Node, Simple, Subshell
+from requorum.base.shell.words import Opaque, tokens
 from requorum.deployments import command, settings
 from requorum.deployments.wrappers import programs
 from requorum.hosts.connection import Connection
 from requorum.hosts.system import commands
-from requorum.shell import syntax
-from requorum.shell.expansion import UNKNOWN, Expander, State
-from requorum.shell.syntax import Block, Branch, Case, Function, Loop, Node, Simple, Subshell
-from requorum.shell.words import Opaque, tokens
 
 _ASSIGNMENT = re.compile(r"([A-Za-z_]\w*)(\[[^]]*\])?(\+?)=(.*)", re.DOTALL)
 _DECLARATIONS = ("export", "readonly", "local", "declare", "typeset")

@@ -17,7 +17,7 @@ import threading
 import time
 from typing import Any, BinaryIO
 
-from requorum.etcdfiles import checksum
+from requorum.etcd import checksum
 from requorum.hosts.rpc import codec
 from requorum.hosts.system import peer_transfer
 
@@ -26,7 +26,7 @@ KEEPALIVE_SECONDS = 10.0
 PRELOADED = (
     "hosts.system.systemd",
     "hosts.system.net",
-    "etcd.binaries",
+    "hosts.etcd_programs.binaries",
     "survey.readers.data_dir",
     "survey.readers.disk_layout",
     "survey.readers.leftovers",

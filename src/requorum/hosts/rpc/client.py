@@ -9,7 +9,7 @@ from concurrent.futures import Future
 from concurrent.futures import TimeoutError as FutureTimeout
 from typing import IO, Any
 
-from requorum.errors import RequorumError, Unreachable
+from requorum.base.errors import RequorumError, Unreachable
 from requorum.hosts.rpc import codec, validation
 from requorum.hosts.ssh import client
 from requorum.hosts.ssh.client import Session

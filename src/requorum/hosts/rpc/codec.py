@@ -15,8 +15,8 @@ import os
 from pathlib import Path
 from typing import Any, get_args
 
-from requorum.errors import RequorumError
-from requorum.etcdfiles.faults import EtcdFileError, FileErrorCode
+from requorum.base.errors import RequorumError
+from requorum.etcd.faults import EtcdFileError, FileErrorCode
 from requorum.hosts.system import commands
 
 

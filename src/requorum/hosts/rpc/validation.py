@@ -39,7 +39,7 @@ def read_all(stream: IO[bytes]) -> bytes:
 
 def decode_result(function: Callable[..., Any], data: Any) -> Any:
     """Decode a host's result as the return type of ``function``. Raises ProtocolError if it does not match."""
-    from requorum.serialization import decoding  # importing msgspec at the top would delay the ssh logins
+    from requorum.base.serialization import decoding  # importing msgspec at the top would delay the ssh logins
 
     shape = _return_type(function)
     try:

@@ -16,8 +16,9 @@ from pathlib import Path
 from typing import IO, Any, NoReturn, ParamSpec, TypeVar
 from urllib.parse import urlsplit
 
-from requorum.errors import RequorumError
-from requorum.etcdfiles import datadir
+from requorum.base.errors import RequorumError
+from requorum.base.shell import shell_scripts
+from requorum.etcd import datadir
 from requorum.hosts import timeouts
 from requorum.hosts.credentials import Credentials
 from requorum.hosts.rpc import codec, validation
@@ -41,7 +42,6 @@ from requorum.hosts.system import (
 from requorum.hosts.system.commands import Completed
 from requorum.hosts.system.flock import LockHolder
 from requorum.hosts.system.processes import Holder
-from requorum.shell import shell_scripts
 
 P = ParamSpec("P")
 T = TypeVar("T")

@@ -14,13 +14,13 @@ import time
 from collections.abc import Callable, Iterator, Sequence
 from typing import IO, Any
 
-from requorum.errors import RequorumError
+from requorum.base.errors import RequorumError
+from requorum.base.shell import shell_scripts
 from requorum.hosts import activity
 from requorum.hosts.rpc import codec, validation
 from requorum.hosts.rpc.client import ConnectionLost
 from requorum.hosts.ssh import client
 from requorum.hosts.ssh.client import Opener, Session
-from requorum.shell import shell_scripts
 
 OPEN_SECONDS = 120.0
 MIN_WAIT_SECONDS = 0.05

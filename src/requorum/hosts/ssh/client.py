@@ -16,7 +16,7 @@ from collections.abc import Callable, Iterator, Sequence
 from pathlib import Path
 from typing import IO, Protocol
 
-from requorum.errors import RequorumError, Unreachable
+from requorum.base.errors import RequorumError, Unreachable
 from requorum.hosts.parallel import Task
 from requorum.hosts.ssh.address import Address
 

@@ -16,12 +16,12 @@ from dataclasses import dataclass
 from pathlib import Path
 from typing import IO, TypeVar
 
+from requorum.base.runtime.polling import attempts
+from requorum.base.runtime.state import file_key, state_directory
 from requorum.hosts.ssh import client, config
 from requorum.hosts.ssh.address import Address
 from requorum.hosts.ssh.client import LoginDropped, Session
 from requorum.hosts.system import files
-from requorum.runtime.polling import attempts
-from requorum.runtime.state import file_key, state_directory
 
 _SHARED_POLL_SECONDS = 0.03
 T = TypeVar("T")

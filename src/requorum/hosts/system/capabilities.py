@@ -2,7 +2,7 @@
 
 import os
 
-from requorum.errors import UsageError
+from requorum.base.errors import UsageError
 
 
 def has_proc() -> bool:

@@ -10,7 +10,7 @@ import contextlib
 import os
 from pathlib import Path
 
-from requorum.etcdfiles import datadir
+from requorum.etcd import datadir
 from requorum.hosts.system.files import fsync_dir, remove_created, same_content
 from requorum.hosts.timeouts import time_limit
 

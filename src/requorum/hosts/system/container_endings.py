@@ -12,11 +12,11 @@ from collections.abc import Callable, Mapping
 from dataclasses import replace
 from typing import Any
 
-from requorum.etcdfiles import server_messages
+from requorum.base.shell.shellwords import join
+from requorum.etcd import server_messages
 from requorum.hosts.system import container_state, ending_logs
 from requorum.hosts.system.ending import LOOP_RESTARTS, RECENT_SECONDS, Ending, Probe, is_outlived
 from requorum.hosts.system.ending_logs import parse_time
-from requorum.shell.shellwords import join
 
 _QUANTITY = re.compile(r"(\d{1,15}(?:\.\d{1,9})?)(?:([mkKMGT])(i?))?")
 _POWERS = {"m": -1, "k": 1, "K": 1, "M": 2, "G": 3, "T": 4}

@@ -5,8 +5,8 @@ from __future__ import annotations
 from collections.abc import Callable, Mapping
 from typing import Any
 
-from requorum.errors import RequorumError
-from requorum.runtime.polling import attempts
+from requorum.base.errors import RequorumError
+from requorum.base.runtime.polling import attempts
 
 STOP_SECONDS = 120.0
 

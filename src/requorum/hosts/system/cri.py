@@ -13,7 +13,7 @@ from collections.abc import Sequence
 from dataclasses import dataclass
 from pathlib import Path
 
-from requorum.errors import RequorumError
+from requorum.base.errors import RequorumError
 from requorum.hosts.system import commands, ending_logs, files
 from requorum.hosts.timeouts import composite, primitive, time_limit
 

@@ -7,9 +7,9 @@ import re
 from collections.abc import Iterable, Mapping, Sequence
 from dataclasses import dataclass, replace
 
+from requorum.base.shell import shell_scripts
 from requorum.hosts.system import commands, mount_table
 from requorum.hosts.system.mount_table import Mount
-from requorum.shell import shell_scripts
 
 FSTAB = "/etc/fstab"
 _ADMIN_DIRECTORIES = ("/etc/systemd/system", "/run/systemd/system")

@@ -8,7 +8,7 @@ from __future__ import annotations
 from dataclasses import dataclass
 from typing import Literal
 
-from requorum.etcdfiles import server_messages
+from requorum.etcd import server_messages
 
 Result = Literal["unknown", "stopped", "failed", "killed", "out-of-memory", "start-timeout"]
 MemoryScope = Literal["", "limit", "host"]

@@ -7,7 +7,7 @@ import re
 import time
 from dataclasses import replace
 
-from requorum.etcdfiles import server_messages
+from requorum.etcd import server_messages
 from requorum.hosts.system import commands
 from requorum.hosts.system.ending import SIGKILL, SIGTERM, Ending
 from requorum.hosts.timeouts import composite

@@ -17,7 +17,7 @@ import shutil
 import stat
 from pathlib import Path
 
-from requorum.etcdfiles.faults import open_regular
+from requorum.etcd.faults import open_regular
 from requorum.hosts.system import capabilities
 from requorum.hosts.timeouts import primitive, time_limit
 

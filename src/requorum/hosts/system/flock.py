@@ -15,9 +15,9 @@ from collections.abc import Callable
 from dataclasses import dataclass
 from pathlib import Path
 
-from requorum.errors import RequorumError
+from requorum.base.errors import RequorumError
+from requorum.base.runtime.polling import attempts
 from requorum.hosts.system import processes
-from requorum.runtime.polling import attempts
 
 WAIT_SECONDS = 900.0
 TRY_SECONDS = 1.0

@@ -15,8 +15,8 @@ import struct
 from collections.abc import Sequence
 from pathlib import Path
 
-from requorum.etcdfiles import datadir
-from requorum.etcdfiles.faults import advise
+from requorum.etcd import datadir
+from requorum.etcd.faults import advise
 from requorum.hosts.system import files
 from requorum.hosts.system.files import (
     copy_durably,

@@ -20,8 +20,8 @@ import threading
 from dataclasses import dataclass
 from pathlib import Path
 
-from requorum.errors import RequorumError
-from requorum.etcdfiles.faults import advise
+from requorum.base.errors import RequorumError
+from requorum.etcd.faults import advise
 from requorum.hosts.parallel import in_background
 from requorum.hosts.timeouts import time_limit
 

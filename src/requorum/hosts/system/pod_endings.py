@@ -11,12 +11,12 @@ import contextlib
 from dataclasses import dataclass, replace
 from pathlib import Path
 
-from requorum.errors import RequorumError
+from requorum.base.errors import RequorumError
+from requorum.base.shell.shellwords import quote
 from requorum.hosts.system import commands, container_endings, cri, ending_logs, files, pod_logs, systemd
 from requorum.hosts.system.ending import LOOP_RESTARTS, RECENT_SECONDS, Ending, is_outlived
 from requorum.hosts.system.ending_logs import parse_time
 from requorum.hosts.timeouts import composite
-from requorum.shell.shellwords import quote
 
 LINKS = Path("/var/log/containers")
 _LOG_BYTES = 1 << 20

@@ -7,8 +7,8 @@ import time
 from collections.abc import Sequence
 from pathlib import Path
 
+from requorum.base.shell.shellwords import quote
 from requorum.hosts.system import files, systemd
-from requorum.shell.shellwords import quote
 
 LOGS = Path("/var/log/pods")
 _LINES = 400

@@ -14,7 +14,7 @@ from collections.abc import Iterator, Mapping, Sequence
 from dataclasses import dataclass
 from pathlib import Path
 
-from requorum.errors import RequorumError
+from requorum.base.errors import RequorumError
 from requorum.hosts.system import capabilities, commands, etcd_cmdline, helper, open_files
 from requorum.hosts.timeouts import composite, primitive, time_limit
 

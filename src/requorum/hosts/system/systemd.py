@@ -20,10 +20,10 @@ from collections.abc import Sequence
 from dataclasses import dataclass
 from pathlib import Path
 
-from requorum.errors import RequorumError
+from requorum.base.errors import RequorumError
+from requorum.base.shell.shellwords import quote
 from requorum.hosts.system import commands, files
 from requorum.hosts.timeouts import composite, time_limit
-from requorum.shell.shellwords import quote
 
 FENCE = "90-requorum-fence.conf"
 _FENCE_PREFIX = "90-requorum-fence"

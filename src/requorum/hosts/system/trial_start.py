@@ -8,7 +8,7 @@ import time
 from collections.abc import Mapping, Sequence
 from pathlib import Path
 
-from requorum.etcdfiles import server_messages
+from requorum.etcd import server_messages
 from requorum.hosts.system import commands
 
 SECONDS = 5.0

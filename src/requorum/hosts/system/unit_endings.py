@@ -11,12 +11,12 @@ import json
 from dataclasses import dataclass, replace
 from typing import Literal
 
-from requorum.etcdfiles import server_messages
+from requorum.base.shell.shellwords import quote
+from requorum.etcd import server_messages
 from requorum.hosts.system import commands, ending_logs, systemd
 from requorum.hosts.system.ending import LOOP_RESTARTS, RECENT_SECONDS, SIGTERM, Ending, Result, is_outlived
 from requorum.hosts.system.systemd import Unit
 from requorum.hosts.timeouts import composite
-from requorum.shell.shellwords import quote
 
 Program = Literal["etcd", "container", "daemon"]
 """What a unit runs: etcd, an engine's client with etcd in its container, or kubelet or a container runtime."""

@@ -5,13 +5,13 @@ Invariant: a claim counts as empty only if no volume is known that could still h
 
 import json
 
-from requorum.errors import Unreachable
+from requorum.base.errors import Unreachable
+from requorum.base.messages.hint import Hint
+from requorum.base.messages.suggestion import on_host, suggest
+from requorum.base.shell import shellwords
 from requorum.hosts.workloads import pod_specs
 from requorum.hosts.workloads.inheritance import Member
 from requorum.hosts.workloads.kubectl import Kubectl, Object
-from requorum.messages.hint import Hint
-from requorum.messages.suggestion import on_host, suggest
-from requorum.shell import shellwords
 
 
 def find_missing(kubectl: Kubectl, statefulset: Object, member: Member, *, in_use: bool) -> dict[str, bool]:

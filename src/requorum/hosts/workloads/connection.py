@@ -6,7 +6,8 @@ import time
 from collections.abc import Sequence
 from pathlib import Path
 
-from requorum.errors import RequorumError, Unreachable
+from requorum.base.errors import RequorumError, Unreachable
+from requorum.base.shell import shell_scripts
 from requorum.hosts import activity
 from requorum.hosts.credentials import Credentials
 from requorum.hosts.remote import Notify, RemoteConnection
@@ -19,7 +20,6 @@ from requorum.hosts.workloads import reuse
 from requorum.hosts.workloads.base import Description, Workload
 from requorum.hosts.workloads.container import ContainerWorkload
 from requorum.hosts.workloads.pod import PodWorkload
-from requorum.shell import shell_scripts
 
 _RETRY_SECONDS = 60.0
 """How long a helper that failed to start is not tried again. Each attempt can take minutes."""

@@ -13,7 +13,8 @@ import secrets
 import time
 from collections.abc import Mapping, Sequence
 
-from requorum.errors import RequorumError, Unreachable
+from requorum.base.errors import RequorumError, Unreachable
+from requorum.base.shell import shell_scripts, shellwords
 from requorum.hosts.remote import RemoteConnection
 from requorum.hosts.ssh import client
 from requorum.hosts.system import container_endings, container_state, ending_logs, helper
@@ -24,7 +25,6 @@ from requorum.hosts.workloads import container_storage as storage
 from requorum.hosts.workloads import engine
 from requorum.hosts.workloads.base import BINARY_DIRECTORIES, Description, Obstacle, Reference
 from requorum.hosts.workloads.engine import MEMBER, Engine, Inspected, labels_of, name_of
-from requorum.shell import shell_scripts, shellwords
 
 _PULL_SECONDS = 600.0
 _CACHE_SECONDS = 3.0

@@ -9,12 +9,12 @@ import re
 from collections.abc import Mapping
 from dataclasses import dataclass, field
 
-from requorum.errors import Unreachable
+from requorum.base.errors import Unreachable
+from requorum.base.messages.long_lists import abridged
+from requorum.base.shell import shell_scripts, shellwords
 from requorum.hosts.system import helper
 from requorum.hosts.workloads import engine
 from requorum.hosts.workloads.engine import Engine, Inspected
-from requorum.messages.long_lists import abridged
-from requorum.shell import shell_scripts, shellwords
 
 MAX_SEARCHED, MAX_FOUND = 200, 12
 _MAX_SPLITS = 4

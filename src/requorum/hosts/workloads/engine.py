@@ -6,7 +6,7 @@ import re
 from collections.abc import Callable, Sequence
 from typing import Any
 
-from requorum.errors import Unreachable, UsageError
+from requorum.base.errors import Unreachable, UsageError
 from requorum.hosts.remote import RemoteConnection
 from requorum.hosts.system import commands
 from requorum.hosts.workloads.base import runs_etcd, text_files_in

@@ -8,9 +8,9 @@ from collections.abc import Mapping, Sequence
 from dataclasses import dataclass
 from typing import Any
 
-from requorum.errors import RequorumError, Unreachable
+from requorum.base.errors import RequorumError, Unreachable
+from requorum.base.shell import shellwords
 from requorum.hosts import trace
-from requorum.shell import shellwords
 
 Object = dict[str, Any]
 SECONDS = 60.0

@@ -6,7 +6,11 @@ import time
 from collections.abc import Sequence
 from dataclasses import replace
 
-from requorum.errors import RequorumError, Unreachable
+from requorum.base.errors import RequorumError, Unreachable
+from requorum.base.messages.hint import Hint
+from requorum.base.messages.suggestion import on_host
+from requorum.base.runtime.polling import attempts
+from requorum.base.shell import shellwords
 from requorum.hosts.ssh import client
 from requorum.hosts.system import container_endings, ending_logs
 from requorum.hosts.system.ending import Ending
@@ -17,10 +21,6 @@ from requorum.hosts.workloads.base import Description, Obstacle, Reference
 from requorum.hosts.workloads.inheritance import Member
 from requorum.hosts.workloads.kubectl import KubectlFailed, Object
 from requorum.hosts.workloads.pod_specs import MEMBER, ROLE
-from requorum.messages.hint import Hint
-from requorum.messages.suggestion import on_host
-from requorum.runtime.polling import attempts
-from requorum.shell import shellwords
 
 START_SECONDS = 240.0
 _SILENT_SECONDS = 40.0

@@ -6,6 +6,7 @@ from collections.abc import Collection, Mapping, Sequence
 from dataclasses import dataclass
 from typing import Any
 
+from requorum.base.shell import shell_scripts
 from requorum.hosts.system import helper
 from requorum.hosts.workloads.base import (
     BINARY_DIRECTORIES,
@@ -17,7 +18,6 @@ from requorum.hosts.workloads.base import (
 )
 from requorum.hosts.workloads.inheritance import Member, with_overlay
 from requorum.hosts.workloads.kubectl import Object
-from requorum.shell import shell_scripts
 
 ROLE = "requorum.io/role"
 MEMBER = "requorum.io/member"

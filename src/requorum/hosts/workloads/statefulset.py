@@ -22,14 +22,14 @@ import weakref
 from collections.abc import Callable, Iterator, Mapping, Sequence
 from dataclasses import replace
 
-from requorum.errors import RequorumError, UsageError
+from requorum.base.errors import RequorumError, UsageError
+from requorum.base.runtime.polling import attempts
 from requorum.hosts.workload_target import Target
 from requorum.hosts.workloads import controllers, pod_specs
 from requorum.hosts.workloads.base import Obstacle
 from requorum.hosts.workloads.inheritance import Member
 from requorum.hosts.workloads.kubectl import Kubectl, KubectlFailed, Object
 from requorum.hosts.workloads.pod_specs import GATE, REVISION, ROLE
-from requorum.runtime.polling import attempts
 
 READING = (
     *(("get", "statefulsets.apps"), ("list", "persistentvolumeclaims"), ("get", "services")),

@@ -7,11 +7,11 @@ from collections.abc import Mapping, Sequence
 from dataclasses import dataclass
 from pathlib import Path
 
-from requorum.errors import UsageError
+from requorum.base.errors import UsageError
+from requorum.base.user_input import input_files
+from requorum.base.user_input.input_files import Malformed
 from requorum.inventory import limits
 from requorum.inventory.ansible import document
-from requorum.user_input import input_files
-from requorum.user_input.input_files import Malformed
 
 _HINT = "Ansible rejects this configuration too; fix it, or set ANSIBLE_CONFIG to another file"
 

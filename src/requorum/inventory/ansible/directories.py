@@ -5,9 +5,9 @@ import os
 from collections.abc import Callable, Iterable, Iterator
 from pathlib import Path
 
-from requorum.errors import UsageError
+from requorum.base.errors import UsageError
+from requorum.base.user_input import input_files
 from requorum.inventory import limits
-from requorum.user_input import input_files
 
 
 class Lister:

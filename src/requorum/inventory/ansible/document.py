@@ -11,11 +11,11 @@ from typing import Any
 
 import yaml
 
+from requorum.base.user_input import input_files
+from requorum.base.user_input.input_files import Malformed, OverLimit
 from requorum.inventory import yaml_tree
 from requorum.inventory.ansible.values import VAULTED, NonStringKey, Unsafe
 from requorum.inventory.yaml_tree import CORE, ListNode, MapNode, Node, ScalarNode
-from requorum.user_input import input_files
-from requorum.user_input.input_files import Malformed, OverLimit
 
 _RESOLVER: Any = yaml.resolver.Resolver()
 _CONSTRUCTOR = yaml.constructor.SafeConstructor()

@@ -7,16 +7,16 @@ import tomllib
 from collections.abc import Mapping
 from pathlib import Path
 
-from requorum.errors import UsageError
+from requorum.base.errors import UsageError
+from requorum.base.shell import shellwords
+from requorum.base.user_input import input_files
+from requorum.base.user_input.input_files import MAX_DEPTH, LimitError, Malformed, OverLimit
 from requorum.hosts.system import files
 from requorum.inventory.ansible import document, ini, patterns
 from requorum.inventory.ansible.directories import Lister
 from requorum.inventory.ansible.groups import Groups
 from requorum.inventory.ansible.settings import Settings
 from requorum.inventory.ansible.values import VAULT_HEADER, NonStringKey, PluginConfig, ReaderGaps
-from requorum.shell import shellwords
-from requorum.user_input import input_files
-from requorum.user_input.input_files import MAX_DEPTH, LimitError, Malformed, OverLimit
 
 _SECTIONS = ("vars", "children", "hosts")
 _EXECUTABLE_MAGIC = (b"#!", b"\x7fELF", b"\xcf\xfa\xed\xfe", b"\xca\xfe\xba\xbe")

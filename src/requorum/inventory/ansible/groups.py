@@ -9,9 +9,9 @@ import re
 from collections.abc import Iterable, Mapping, Sequence
 from dataclasses import dataclass, field
 
+from requorum.base.user_input.input_files import MAX_DEPTH, TOO_DEEP, Malformed, OverLimit
 from requorum.inventory import limits
 from requorum.inventory.ansible.values import DerivedGroups, NonStringKey
-from requorum.user_input.input_files import MAX_DEPTH, TOO_DEEP, Malformed, OverLimit
 
 ALL, UNGROUPED = "all", "ungrouped"
 _INVALID_NAME_CHARS = re.compile(r"^[\d\W]|[^\w]")

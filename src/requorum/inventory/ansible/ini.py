@@ -9,12 +9,12 @@ import re
 import shlex
 import warnings
 
+from requorum.base.user_input import input_files
+from requorum.base.user_input.input_files import Malformed, OverLimit
 from requorum.inventory import limits
 from requorum.inventory.ansible import document, patterns
 from requorum.inventory.ansible.groups import UNGROUPED, Groups
 from requorum.inventory.ansible.values import NonStringKey
-from requorum.user_input import input_files
-from requorum.user_input.input_files import Malformed, OverLimit
 
 _SECTION = re.compile(r"\[([^:\]\s]+)(?::(\w+))?\]\s*(?:#.*)?")
 _CHILD = re.compile(r"([^:\]\s]+)\s*(?:#.*)?")

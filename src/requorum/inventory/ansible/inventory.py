@@ -12,16 +12,16 @@ import tempfile
 from collections.abc import Iterator
 from pathlib import Path
 
-from requorum.errors import UsageError
+from requorum.base.errors import UsageError
+from requorum.base.shell import shellwords
+from requorum.base.user_input import input_files
+from requorum.base.user_input.input_files import LimitError, OverLimit
 from requorum.hosts.system import commands
 from requorum.inventory import limits
 from requorum.inventory.ansible import document, files, settings, static
 from requorum.inventory.ansible.groups import Groups
 from requorum.inventory.ansible.settings import Settings
 from requorum.inventory.ansible.values import AnsibleHost, AnsibleInventory, DerivedGroups, Reader, ReaderGaps, Vaulted
-from requorum.shell import shellwords
-from requorum.user_input import input_files
-from requorum.user_input.input_files import LimitError, OverLimit
 
 __all__ = ["AnsibleHost", "AnsibleInventory", "Vaulted", "load"]
 

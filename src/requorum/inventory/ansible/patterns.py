@@ -6,8 +6,8 @@ import re
 import string
 from collections.abc import Sequence
 
+from requorum.base.user_input.input_files import Malformed
 from requorum.inventory import limits
-from requorum.user_input.input_files import Malformed
 
 _BRACKETED_PORT = re.compile(r"\[(.+)\]:([0-9]+)")
 _PORT = re.compile(r"((?:[^:\[\]]|\[[^\]]*+\])*):([0-9]+)")

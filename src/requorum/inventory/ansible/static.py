@@ -5,14 +5,14 @@ import os
 from collections.abc import Iterable, Mapping, Sequence
 from pathlib import Path
 
-from requorum.errors import UsageError
+from requorum.base.errors import UsageError
+from requorum.base.user_input import input_files
 from requorum.inventory import limits
 from requorum.inventory.ansible import document, files
 from requorum.inventory.ansible.directories import Lister
 from requorum.inventory.ansible.groups import ALL, Groups, combine
 from requorum.inventory.ansible.settings import Settings
 from requorum.inventory.ansible.values import VAULT_HEADER, AnsibleHost, DerivedGroups, ReaderGaps, Vaulted
-from requorum.user_input import input_files
 
 VARS_DIRECTORIES = ("group_vars", "host_vars")
 _Variables = dict[str, object]

@@ -5,7 +5,7 @@ from dataclasses import dataclass, field
 from pathlib import Path
 from typing import Literal
 
-from requorum.user_input.input_files import Malformed
+from requorum.base.user_input.input_files import Malformed
 
 Reader = Literal["ansible-inventory", "own reader"]
 DerivedGroups = Mapping[str, Sequence[str]]

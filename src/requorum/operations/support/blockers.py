@@ -6,24 +6,24 @@ import time
 from collections.abc import Collection, Iterator, Sequence
 from dataclasses import replace
 
+from requorum.base.messages.hint import Hint
+from requorum.base.messages.suggestion import suggest
+from requorum.base.shell import shellwords
 from requorum.deployments.run_names import SHUTDOWN, held_by, is_power_run
 from requorum.deployments.values import MANUAL_FENCE_PREFIX
-from requorum.evidence.leftovers import LeftoverRun
-from requorum.evidence.model import MemberEvidence
 from requorum.inventory.inventory import other_clusters
-from requorum.messages.hint import Hint
-from requorum.messages.suggestion import suggest
 from requorum.operations.hosts import ClusterAccess
 from requorum.operations.support.probes import first_response
-from requorum.procedures import names, purposes
-from requorum.procedures.replace import is_serving_voter
-from requorum.proof import next_step
-from requorum.proof.actions import NO_ANSWERS, Answers, Leftover, Situation
+from requorum.plans import names, purposes
+from requorum.plans.guidance import next_step
+from requorum.plans.guidance.actions import NO_ANSWERS, Answers, Leftover, Situation
+from requorum.plans.replace import is_serving_voter
 from requorum.reports.status import Item
 from requorum.reports.survey import SurveyAndVerdict
-from requorum.run.state import journal, takeover, traces
-from requorum.run.state.traces import RunStatus
-from requorum.shell import shellwords
+from requorum.runs.state import journal, takeover, traces
+from requorum.runs.state.traces import RunStatus
+from requorum.survey.evidence.leftovers import LeftoverRun
+from requorum.survey.evidence.model import MemberEvidence
 from requorum.verdict.checks.leftovers import unfinished_run_findings
 
 

@@ -3,17 +3,17 @@
 import contextlib
 from dataclasses import replace
 
-from requorum.backups.catalog import id_time
-from requorum.datafiles.files import DataFiles, files_of
-from requorum.etcdfiles.mvcc.verify import NO_KEYS
-from requorum.evidence.model import Survey
-from requorum.evidence.stores import id_in
-from requorum.history import source_states
-from requorum.history.objects.times import format_time
+from requorum.etcd.mvcc.verify import NO_KEYS
+from requorum.features.backups.catalog import id_time
+from requorum.features.objects.times import format_time
 from requorum.operations.hosts import ClusterAccess
 from requorum.reports.contents import Kept
 from requorum.reports.survey import SurveyAndVerdict
+from requorum.runs.losses import source_states
 from requorum.survey.compare import merge
+from requorum.survey.datafiles.files import DataFiles, files_of
+from requorum.survey.evidence.model import Survey
+from requorum.survey.evidence.stores import id_in
 from requorum.survey.readers import key_counts
 from requorum.survey.readers.key_counts import KeyCounts
 from requorum.survey.readers.source_state import State

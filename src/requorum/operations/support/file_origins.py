@@ -18,10 +18,14 @@ from cryptography.exceptions import UnsupportedAlgorithm
 from cryptography.hazmat.primitives import serialization
 from cryptography.hazmat.primitives.asymmetric import rsa
 
+from requorum.base.errors import RequorumError
 from requorum.deployments import kubelet, manifest
-from requorum.errors import RequorumError
-from requorum.etcdfiles.wal import waldir
-from requorum.evidence.kubeadm import (
+from requorum.etcd.wal import waldir
+from requorum.hosts.connection import Connection
+from requorum.hosts.system import files
+from requorum.operations.support import stored_settings
+from requorum.operations.support.stored_settings import StoredSettings
+from requorum.survey.evidence.kubeadm import (
     CERTIFICATES,
     KUBECONFIGS,
     KUBELET,
@@ -31,11 +35,7 @@ from requorum.evidence.kubeadm import (
     SERVING,
     Setup,
 )
-from requorum.evidence.node import NodeFault
-from requorum.hosts.connection import Connection
-from requorum.hosts.system import files
-from requorum.operations.support import stored_settings
-from requorum.operations.support.stored_settings import StoredSettings
+from requorum.survey.evidence.node import NodeFault
 from requorum.survey.member import kubeadm, locating
 from requorum.survey.readers import containerd_state, node_files
 

@@ -9,22 +9,22 @@ from functools import cached_property
 from pathlib import Path
 from typing import TypeVar, cast
 
-from requorum.datafiles import layouts, workspace
-from requorum.datafiles.copies import map_strings
-from requorum.datafiles.failures import CannotUnpack
-from requorum.datafiles.files import DataFiles, is_in_use
-from requorum.datafiles.unpacking.names import without_suffix
-from requorum.errors import Refused, RequorumError, UsageError
-from requorum.evidence.store_search import StoreSearch
-from requorum.evidence.stores import BACKUP_NAME, cluster_in
+from requorum.base.errors import Refused, RequorumError, UsageError
+from requorum.base.messages.long_lists import abridged
+from requorum.base.messages.reasons import Reason
 from requorum.hosts.location import Location, parse_location
 from requorum.hosts.system.commands import ProgramError
 from requorum.hosts.system.files import list_dir
 from requorum.inventory.find import DEFAULT_FILES
-from requorum.messages.long_lists import abridged
-from requorum.messages.reasons import Reason
 from requorum.operations import hosts, recovery_stores
 from requorum.operations.hosts import ClusterAccess, HostSelection
+from requorum.survey.datafiles import layouts, workspace
+from requorum.survey.datafiles.copies import map_strings
+from requorum.survey.datafiles.failures import CannotUnpack
+from requorum.survey.datafiles.files import DataFiles, is_in_use
+from requorum.survey.datafiles.unpacking.names import without_suffix
+from requorum.survey.evidence.store_search import StoreSearch
+from requorum.survey.evidence.stores import BACKUP_NAME, cluster_in
 
 T = TypeVar("T")
 
@@ -108,7 +108,7 @@ class NamedInputs:
                 raise UsageError(f"{text}: unknown host", hint=f"known hosts: {', '.join(names)}")
             return Location("", location.path) if self.files.host(location.host).local else location
         if is_backup_name(text):
-            from requorum.run import backup_names  # slow to import
+            from requorum.features.backups.reading import backup_names  # slow to import
 
             inventory = self.cluster.inventory if self.cluster else None
             search = recovery_stores.search_to_name(inventory, self.where.stores, self.where.cluster)

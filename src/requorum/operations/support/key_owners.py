@@ -8,10 +8,10 @@ import stat
 from collections.abc import Iterable, Iterator, Mapping, Sequence
 from dataclasses import replace
 
-from requorum.evidence.key_files import HostKeys, KeyFile
+from requorum.base.messages.long_lists import abridged
+from requorum.base.messages.reasons import Reason
 from requorum.hosts.system.ownership import Owner
-from requorum.messages.long_lists import abridged
-from requorum.messages.reasons import Reason
+from requorum.survey.evidence.key_files import HostKeys, KeyFile
 
 _USERS = ("root", "etcd", "kube")
 _GROUPS = (*_USERS, "kube-cert", "ssl-cert")

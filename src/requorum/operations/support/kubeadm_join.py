@@ -12,21 +12,21 @@ from collections.abc import Iterator, Sequence
 from dataclasses import replace
 from pathlib import Path
 
+from requorum.base.errors import Refused, RequorumError
+from requorum.base.messages.hint import Hint
+from requorum.base.messages.suggestion import suggest
+from requorum.base.runtime.polling import attempts, wait_until
 from requorum.deployments import kubelet
 from requorum.deployments.controlplane import pods
 from requorum.deployments.controlplane.programs import API_SERVER, COMPONENTS, Launch
-from requorum.errors import Refused, RequorumError
-from requorum.evidence.kubeadm import CERTIFICATES, KUBECONFIGS, KUBELET_CONF, ROOT, Setup
-from requorum.evidence.model import HostEvidence, MemberEvidence, Survey, as_static_pod
 from requorum.hosts import machine
 from requorum.hosts.connection import Connection, Connections
 from requorum.hosts.system import commands, cri, files, kubeadm_files, net, systemd
-from requorum.kubernetes.kubectl import ADMIN_KUBECONFIG, Kubectl
-from requorum.messages.hint import Hint
-from requorum.messages.suggestion import suggest
-from requorum.procedures import join, rejoin
-from requorum.procedures.join import JoinPlan, KubernetesNode, Secrets
-from requorum.runtime.polling import attempts, wait_until
+from requorum.plans import join, rejoin
+from requorum.plans.join import JoinPlan, KubernetesNode, Secrets
+from requorum.runs.kubernetes.kubectl import ADMIN_KUBECONFIG, Kubectl
+from requorum.survey.evidence.kubeadm import CERTIFICATES, KUBECONFIGS, KUBELET_CONF, ROOT, Setup
+from requorum.survey.evidence.model import HostEvidence, MemberEvidence, Survey, as_static_pod
 from requorum.survey.member import kubeadm
 
 PRIVATE = Path("/run/requorum-join")

@@ -3,16 +3,16 @@
 import contextlib
 from dataclasses import replace
 
-from requorum.datafiles.failures import NotUnpacked
-from requorum.errors import Refused, RequorumError
+from requorum.base.errors import Refused, RequorumError
+from requorum.base.messages.hint import Hint
+from requorum.base.messages.suggestion import suggest
 from requorum.hosts.connection import LocalConnection
 from requorum.hosts.location import Location
 from requorum.hosts.system import files
-from requorum.messages.hint import Hint
-from requorum.messages.suggestion import suggest
-from requorum.run.engine import hints, registry, staging
-from requorum.run.steps.restore import build_snapshot, stage
-from requorum.run.support.context import Context
+from requorum.runs.engine import hints, registry, staging
+from requorum.runs.steps.restore import build_snapshot, stage
+from requorum.runs.support.context import Context
+from requorum.survey.datafiles.failures import NotUnpacked
 
 _NEXT = "after the previous command"
 

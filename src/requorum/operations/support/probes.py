@@ -2,10 +2,10 @@
 
 from collections.abc import Iterable
 
-from requorum.evidence.model import Survey
 from requorum.hosts.connection import Connection, LocalConnection
 from requorum.hosts.parallel import parallel_map
 from requorum.operations.hosts import ClusterAccess
+from requorum.survey.evidence.model import Survey
 from requorum.survey.member import status
 
 

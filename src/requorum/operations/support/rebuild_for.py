@@ -5,20 +5,20 @@ from collections.abc import Sequence
 from dataclasses import dataclass, replace
 from pathlib import Path
 
-from requorum.distributions import detect
-from requorum.distributions.restores import RESTORES
-from requorum.distributions.values import DEFAULT_ROOTS, TITLES, Inputs, Output
-from requorum.errors import Refused, UsageError
-from requorum.etcd.binaries import Binaries
+from requorum.base.errors import Refused, UsageError
+from requorum.base.messages.reasons import Reason
+from requorum.deployments.distributions import detect
+from requorum.deployments.distributions.restores import RESTORES
+from requorum.deployments.distributions.values import DEFAULT_ROOTS, TITLES, Inputs, Output
 from requorum.etcd.versions import minor_of
-from requorum.evidence.model import Survey
-from requorum.evidence.revision_bumps import MIN_BUMP
+from requorum.hosts.etcd_programs.binaries import Binaries
 from requorum.hosts.system import files
-from requorum.messages.reasons import Reason
 from requorum.reports.rebuild import DistributionRestore
+from requorum.runs.workbench import bump
+from requorum.runs.workbench.build import BuiltSnapshot
+from requorum.survey.evidence.model import Survey
+from requorum.survey.evidence.revision_bumps import MIN_BUMP
 from requorum.verdict.model import Source
-from requorum.workbench import bump
-from requorum.workbench.build import BuiltSnapshot
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)

@@ -8,19 +8,19 @@ from dataclasses import replace
 
 import msgspec
 
-from requorum.errors import UsageError
-from requorum.evidence import codec
+from requorum.base.errors import UsageError
+from requorum.base.runtime.state import state_directory
+from requorum.base.serialization import decoding
 from requorum.hosts.connection import Connections
 from requorum.hosts.system import files
-from requorum.procedures.model import Plan
+from requorum.plans.model import Plan
 from requorum.reports.runs import RunRow
-from requorum.run.engine import rollback
-from requorum.run.hooks import journal as hooks_journal
-from requorum.run.state import formats
-from requorum.run.state import journal as journals
-from requorum.run.state.journal import Journal
-from requorum.runtime.state import state_directory
-from requorum.serialization import decoding
+from requorum.runs.engine import rollback
+from requorum.runs.hooks import journal as hooks_journal
+from requorum.runs.state import formats
+from requorum.runs.state import journal as journals
+from requorum.runs.state.journal import Journal
+from requorum.survey.evidence import codec
 from requorum.verdict.explain import rolled_back
 from requorum.verdict.explain.text import loss_text
 from requorum.verdict.model import Loss

@@ -1,14 +1,14 @@
 """Find the repairs that ``--renew-certificates``, ``--change-address`` and ``--repair-files`` ask for."""
 
-from requorum.errors import RequorumError, UsageError
-from requorum.evidence.kubeadm import Installation
-from requorum.evidence.model import HostEvidence, Survey
+from requorum.base.errors import RequorumError, UsageError
+from requorum.base.shell.shellwords import quote
 from requorum.hosts.connection import Connections
 from requorum.hosts.parallel import parallel_map
-from requorum.procedures import names, repairs
-from requorum.procedures.choices import Choices
-from requorum.procedures.repairs import Found
-from requorum.shell.shellwords import quote
+from requorum.plans import names, repairs
+from requorum.plans.choices import Choices
+from requorum.plans.repairs import Found
+from requorum.survey.evidence.kubeadm import Installation
+from requorum.survey.evidence.model import HostEvidence, Survey
 from requorum.survey.member import kubeadm
 
 

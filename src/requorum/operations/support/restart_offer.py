@@ -5,18 +5,18 @@ from collections.abc import Iterator
 from dataclasses import replace
 from functools import partial
 
-from requorum.errors import Refused, RequorumError, StoppedMidway
-from requorum.etcd.binaries import Binaries
+from requorum.base.errors import Refused, RequorumError, StoppedMidway
+from requorum.base.messages.hint import Hint, join_hints
+from requorum.base.messages.suggestion import suggest
 from requorum.hosts import interrupts
+from requorum.hosts.etcd_programs.binaries import Binaries
 from requorum.hosts.parallel import parallel_map
-from requorum.messages.hint import Hint, join_hints
-from requorum.messages.suggestion import suggest
 from requorum.operations.operator import Operator
-from requorum.procedures.model import stages_early
-from requorum.run.engine import hints, registry, rollback, staging
-from requorum.run.state.journal import Journal
-from requorum.run.support import staged_early
-from requorum.run.support.context import Context
+from requorum.plans.model import stages_early
+from requorum.runs.engine import hints, registry, rollback, staging
+from requorum.runs.state.journal import Journal
+from requorum.runs.support import staged_early
+from requorum.runs.support.context import Context
 
 QUESTION = "Start the cluster again now?"
 

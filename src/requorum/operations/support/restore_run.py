@@ -2,20 +2,20 @@
 
 from dataclasses import replace
 
-from requorum.errors import Refused
-from requorum.messages.hint import Hint
-from requorum.messages.long_lists import grouped_warnings
-from requorum.messages.reasons import reasons_of
+from requorum.base.errors import Refused
+from requorum.base.messages.hint import Hint
+from requorum.base.messages.long_lists import grouped_warnings
+from requorum.base.messages.reasons import reasons_of
 from requorum.operations.operator import Operator
-from requorum.procedures import outage, restore
-from requorum.procedures.model import Plan, Restore, stored_trees
+from requorum.plans import outage, restore
+from requorum.plans.model import Plan, Restore, stored_trees
 from requorum.reports.runs import RestoreResult
-from requorum.run.engine import hints
-from requorum.run.history.data_extent import Location
-from requorum.run.state.journal import Journal
-from requorum.run.steps.common import fence, set_aside
-from requorum.run.steps.restore import build_snapshot
-from requorum.run.support.context import Context
+from requorum.runs.engine import hints
+from requorum.runs.history.data_extent import Location
+from requorum.runs.state.journal import Journal
+from requorum.runs.steps.common import fence, set_aside
+from requorum.runs.steps.restore import build_snapshot
+from requorum.runs.support.context import Context
 
 
 def confirm(plan: Plan, operator: Operator, *notes: str) -> None:

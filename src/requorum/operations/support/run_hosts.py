@@ -5,18 +5,18 @@ from collections.abc import Iterator, Sequence
 from dataclasses import replace
 from pathlib import Path
 
+from requorum.base.errors import RequorumError
+from requorum.base.runtime.state import state_directory
 from requorum.deployments.values import default_spec
-from requorum.errors import RequorumError
 from requorum.inventory import find
 from requorum.inventory.backups import StoreSettings
 from requorum.inventory.inventory import Host, Inventory
 from requorum.operations import hosts
 from requorum.operations.hosts import ClusterAccess, HostSelection
-from requorum.procedures.model import Plan
-from requorum.run.state import journal as journals
-from requorum.run.state.journal import Journal
-from requorum.run.support.context import Context
-from requorum.runtime.state import state_directory
+from requorum.plans.model import Plan
+from requorum.runs.state import journal as journals
+from requorum.runs.state.journal import Journal
+from requorum.runs.support.context import Context
 
 
 def has_inventory(at: HostSelection) -> bool:

@@ -6,14 +6,14 @@ from pathlib import Path
 
 import yaml
 
-from requorum.datafiles.files import DataFiles
-from requorum.errors import RequorumError
-from requorum.etcdfiles.faults import EtcdFileError
-from requorum.evidence.model import MemberEvidence, Survey
-from requorum.history import reading
-from requorum.history.objects.catalog import Catalog
-from requorum.kubernetes.storage.fields import Object, entries, mapping, text
-from requorum.serialization import yaml_writer
+from requorum.base.errors import RequorumError
+from requorum.base.serialization import yaml_writer
+from requorum.etcd.faults import EtcdFileError
+from requorum.features.objects.catalog import Catalog
+from requorum.features.objects.history import reading
+from requorum.survey.datafiles.files import DataFiles
+from requorum.survey.evidence.model import MemberEvidence, Survey
+from requorum.survey.kubernetes.fields import Object, entries, mapping, text
 from requorum.survey.member import locating
 
 _NAMESPACE = "kube-system"

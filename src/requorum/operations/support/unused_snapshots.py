@@ -4,14 +4,14 @@ import os
 from collections.abc import Sequence
 from fnmatch import fnmatchcase
 
-from requorum.backups.selection import LATEST, matches
-from requorum.datafiles.unpacking.names import without_suffix
-from requorum.evidence.model import Survey, Unknown
-from requorum.evidence.stores import id_in
+from requorum.base.shell import shellwords
+from requorum.features.backups.selection import LATEST, matches
 from requorum.hosts.location import Location, parse_location
 from requorum.operations.support.inputs import is_backup_name, is_remote
-from requorum.procedures import gates
-from requorum.shell import shellwords
+from requorum.plans import gates
+from requorum.survey.datafiles.unpacking.names import without_suffix
+from requorum.survey.evidence.model import Survey, Unknown
+from requorum.survey.evidence.stores import id_in
 from requorum.verdict import model
 from requorum.verdict.model import Source, Verdict
 

@@ -4,15 +4,15 @@ import contextlib
 import secrets
 from collections.abc import Callable, Sequence
 
-from requorum.errors import RequorumError
-from requorum.etcdfiles import datadir
-from requorum.etcdfiles.replay.provenance import MIN_MATCHES
-from requorum.evidence.model import DbEvidence, Fork, IndexRange, MemberEvidence, SnapshotEvidence, WalSlice
-from requorum.evidence.ranges import IndexSet, minus, union, within
-from requorum.evidence.timelines import shared_applied_index
+from requorum.base.errors import RequorumError
+from requorum.etcd import datadir
+from requorum.etcd.replay.provenance import MIN_MATCHES
 from requorum.hosts.connection import Connection
 from requorum.survey.compare import merge
 from requorum.survey.compare.wals import ConnectionOf
+from requorum.survey.evidence.model import DbEvidence, Fork, IndexRange, MemberEvidence, SnapshotEvidence, WalSlice
+from requorum.survey.evidence.ranges import IndexSet, minus, union, within
+from requorum.survey.evidence.timelines import shared_applied_index
 from requorum.survey.readers import originals
 
 MAX_BACKUPS = 3

@@ -8,23 +8,23 @@ from dataclasses import replace
 from functools import partial
 from pathlib import Path
 
-from requorum.datafiles.copies import Mirror
-from requorum.errors import RequorumError
-from requorum.etcdfiles import messages
-from requorum.etcdfiles.replay import simulate
-from requorum.etcdfiles.replay.alignment import CONCLUSIVE_MATCHES, MIN_MATCHES
-from requorum.etcdfiles.replay.overlap import Overlap, References
-from requorum.etcdfiles.wal import first_start
-from requorum.evidence.backup_order import parse_time
-from requorum.evidence.bases import Base, KnownRestore
-from requorum.evidence.leftovers import RECEIVED_DB
-from requorum.evidence.model import BaseFit, Comparison, DbEvidence, MemberEvidence, Unknown, WalCopy
-from requorum.evidence.wal_timeline import Timeline
+from requorum.base.errors import RequorumError
+from requorum.base.messages.phrases import format_count
+from requorum.etcd import messages
+from requorum.etcd.replay import simulate
+from requorum.etcd.replay.alignment import CONCLUSIVE_MATCHES, MIN_MATCHES
+from requorum.etcd.replay.overlap import Overlap, References
+from requorum.etcd.wal import first_start
 from requorum.hosts.system import commands, files, net
-from requorum.messages.phrases import format_count
 from requorum.survey.compare import merge, pairwise
 from requorum.survey.compare.merge import OpenPath
 from requorum.survey.compare.pairwise import DbFile
+from requorum.survey.datafiles.copies import Mirror
+from requorum.survey.evidence.backup_order import parse_time
+from requorum.survey.evidence.bases import Base, KnownRestore
+from requorum.survey.evidence.leftovers import RECEIVED_DB
+from requorum.survey.evidence.model import BaseFit, Comparison, DbEvidence, MemberEvidence, Unknown, WalCopy
+from requorum.survey.evidence.wal_timeline import Timeline
 from requorum.survey.readers import bases, originals
 
 WINDOWS = (5000, 200, 16)

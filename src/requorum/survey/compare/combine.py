@@ -7,10 +7,12 @@ from collections.abc import Sequence
 from dataclasses import dataclass
 from functools import partial
 
-from requorum.evidence import majority, merge_plan
-from requorum.evidence.bases import Base, KnownRestore, list_bases
-from requorum.evidence.merge_plan import MergePlan
-from requorum.evidence.model import (
+from requorum.survey.compare import base_fit, merge, wal_copies
+from requorum.survey.compare.merge import OpenPath
+from requorum.survey.evidence import majority, merge_plan
+from requorum.survey.evidence.bases import Base, KnownRestore, list_bases
+from requorum.survey.evidence.merge_plan import MergePlan
+from requorum.survey.evidence.model import (
     AssumedRestore,
     BaseFit,
     Comparison,
@@ -20,9 +22,7 @@ from requorum.evidence.model import (
     SnapshotEvidence,
     WalCopy,
 )
-from requorum.evidence.wal_timeline import Timeline, list_timelines
-from requorum.survey.compare import base_fit, merge, wal_copies
-from requorum.survey.compare.merge import OpenPath
+from requorum.survey.evidence.wal_timeline import Timeline, list_timelines
 
 MAX_ASSUMED_RESTORES = 4
 """The number of snapshots to offer as the origin of a WAL. ``--source`` can name any other."""

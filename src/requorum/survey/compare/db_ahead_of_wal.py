@@ -10,12 +10,12 @@ from __future__ import annotations
 import dataclasses
 from collections.abc import Callable, Sequence
 
-from requorum.errors import RequorumError
-from requorum.etcdfiles.replay.alignment import CONCLUSIVE_MATCHES
-from requorum.evidence.model import Fork, LogEvidence, MemberEvidence, Unknown, WalAlignment, WalSlice
-from requorum.evidence.timelines import find_fork_point
+from requorum.base.errors import RequorumError
+from requorum.etcd.replay.alignment import CONCLUSIVE_MATCHES
 from requorum.hosts.connection import Connection
 from requorum.survey.compare import merge
+from requorum.survey.evidence.model import Fork, LogEvidence, MemberEvidence, Unknown, WalAlignment, WalSlice
+from requorum.survey.evidence.timelines import find_fork_point
 from requorum.survey.readers import data_dir
 
 

@@ -9,9 +9,13 @@ import dataclasses
 from collections import Counter
 from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 
-from requorum.errors import RequorumError
-from requorum.etcdfiles.replay.provenance import NOT_CHECKED
-from requorum.evidence.model import (
+from requorum.base.errors import RequorumError
+from requorum.etcd.replay.provenance import NOT_CHECKED
+from requorum.hosts.connection import Connection, LocalConnection
+from requorum.survey.compare import altered_dbs, merge, pairwise
+from requorum.survey.compare.pairwise import DbFile
+from requorum.survey.compare.wals import ConnectionOf
+from requorum.survey.evidence.model import (
     Comparison,
     DbEvidence,
     Fork,
@@ -24,17 +28,13 @@ from requorum.evidence.model import (
     WalAlignment,
     WalSlice,
 )
-from requorum.evidence.ranges import count, within
-from requorum.evidence.timelines import (
+from requorum.survey.evidence.ranges import count, within
+from requorum.survey.evidence.timelines import (
     count_bootstrap_entries,
     member_restore_revision,
     shared_applied_index,
     wals_overlap,
 )
-from requorum.hosts.connection import Connection, LocalConnection
-from requorum.survey.compare import altered_dbs, merge, pairwise
-from requorum.survey.compare.pairwise import DbFile
-from requorum.survey.compare.wals import ConnectionOf
 from requorum.survey.readers import data_dir
 
 _UNCORRECTED_ALIGNMENTS = ("records", "start", "beyond", "refuted")

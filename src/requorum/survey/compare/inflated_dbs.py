@@ -6,8 +6,11 @@ Either would otherwise look like newer data that the other members have lost.
 from collections.abc import Sequence
 from dataclasses import replace
 
-from requorum.errors import RequorumError
-from requorum.evidence.model import (
+from requorum.base.errors import RequorumError
+from requorum.base.messages.phrases import format_count
+from requorum.survey.compare import merge
+from requorum.survey.compare.wals import ConnectionOf
+from requorum.survey.evidence.model import (
     Comparison,
     DbEvidence,
     Fork,
@@ -19,11 +22,8 @@ from requorum.evidence.model import (
     WalAlignment,
     WalSlice,
 )
-from requorum.evidence.ranges import union
-from requorum.evidence.timelines import wals_overlap
-from requorum.messages.phrases import format_count
-from requorum.survey.compare import merge
-from requorum.survey.compare.wals import ConnectionOf
+from requorum.survey.evidence.ranges import union
+from requorum.survey.evidence.timelines import wals_overlap
 from requorum.survey.readers import applied_index, data_dir
 
 MAX_ENTRIES = 10_000

@@ -10,30 +10,24 @@ from dataclasses import dataclass, replace
 from functools import partial
 from typing import TYPE_CHECKING
 
-from requorum.datafiles.files import as_archive
-from requorum.datafiles.workspace import UnpackedConnection
-from requorum.errors import RequorumError
-from requorum.etcdfiles.faults import EtcdFileError
-from requorum.etcdfiles.messages import Entry
-from requorum.etcdfiles.mvcc.records import KeyFilter
-from requorum.etcdfiles.protowire import WireError
-from requorum.evidence.merge_plan import MergePlan
-from requorum.evidence.model import (
-    IndexRange,
-    MergedWal,
-    ReplayResult,
-    Unknown,
-    WalSlice,
-)
-from requorum.evidence.ranges import count, union, within
-from requorum.evidence.wal_timeline import Disk
+from requorum.base.errors import RequorumError
+from requorum.etcd.faults import EtcdFileError
+from requorum.etcd.messages import Entry
+from requorum.etcd.mvcc.records import KeyFilter
+from requorum.etcd.protowire import WireError
 from requorum.hosts import activity
 from requorum.hosts.connection import Connection
 from requorum.survey.compare import recorded
+from requorum.survey.datafiles.files import as_archive
+from requorum.survey.datafiles.workspace import UnpackedConnection
+from requorum.survey.evidence.merge_plan import MergePlan
+from requorum.survey.evidence.model import IndexRange, MergedWal, ReplayResult, Unknown, WalSlice
+from requorum.survey.evidence.ranges import count, union, within
+from requorum.survey.evidence.wal_timeline import Disk
 from requorum.survey.readers import data_dir, wal
 
 if TYPE_CHECKING:
-    from requorum.datafiles.archived_log import ArchiveConnection
+    from requorum.features.backups.reading.archived_log import ArchiveConnection
 
 BATCH_BYTES = 8 << 20
 """The number of bytes of entries to request in one call."""
@@ -152,14 +146,14 @@ class Refetched:
     locate_wal: WalLocator
 
     def __iter__(self) -> Iterator[Entry]:
-        from requorum.backups.archive import native  # slow to import
+        from requorum.survey.datafiles import native  # slow to import
 
         for batch in self.batches("simulate the replay"):
             yield from map(native.decode, batch)
 
     def required_keys(self) -> KeyFilter:
         """Return the keys that a simulation of the entries needs."""
-        from requorum.backups.archive import native  # slow to import
+        from requorum.survey.datafiles import native  # slow to import
 
         return native.required_keys(self.batches("list the keys in the WAL"))
 

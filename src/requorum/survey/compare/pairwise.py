@@ -5,10 +5,12 @@ from collections.abc import Collection
 from dataclasses import dataclass, replace
 from typing import Literal
 
-from requorum.datafiles.files import DataFiles
-from requorum.errors import RequorumError
-from requorum.evidence.lineage import Lineage
-from requorum.evidence.model import (
+from requorum.base.errors import RequorumError
+from requorum.hosts.connection import Connection
+from requorum.hosts.system import commands
+from requorum.survey.datafiles.files import DataFiles
+from requorum.survey.evidence.lineage import Lineage
+from requorum.survey.evidence.model import (
     NO_COMPARABLE_RECORDS,
     NOT_COMPARED,
     Comparison,
@@ -18,8 +20,6 @@ from requorum.evidence.model import (
     SnapshotEvidence,
     Survey,
 )
-from requorum.hosts.connection import Connection
-from requorum.hosts.system import commands
 from requorum.survey.member.endpoint import Endpoint
 from requorum.survey.readers import data_dir, live_keys
 

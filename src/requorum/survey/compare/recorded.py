@@ -6,14 +6,14 @@ The temporary etcd must reach the recorded revision before any data is moved.
 from collections.abc import Sequence
 from typing import TYPE_CHECKING
 
-from requorum.etcdfiles.replay import requests
-from requorum.evidence.merge_plan import MergePlan
-from requorum.evidence.model import IndexRange, MemberEvidence, ReplayResult
-from requorum.evidence.ranges import count, within
-from requorum.evidence.wal_timeline import Disk
+from requorum.etcd.replay import requests
+from requorum.survey.evidence.merge_plan import MergePlan
+from requorum.survey.evidence.model import IndexRange, MemberEvidence, ReplayResult
+from requorum.survey.evidence.ranges import count, within
+from requorum.survey.evidence.wal_timeline import Disk
 
 if TYPE_CHECKING:
-    from requorum.datafiles.archived_log import ArchiveConnection
+    from requorum.features.backups.reading.archived_log import ArchiveConnection
 
 QUICK_ENTRIES = 20_000
 """The number of entries whose simulation takes about a second."""

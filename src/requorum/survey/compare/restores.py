@@ -10,10 +10,10 @@ from __future__ import annotations
 import dataclasses
 from collections.abc import Callable, Sequence
 
-from requorum.errors import RequorumError
-from requorum.evidence.model import MemberEvidence
+from requorum.base.errors import RequorumError
 from requorum.hosts.connection import Connection
 from requorum.hosts.parallel import parallel_map
+from requorum.survey.evidence.model import MemberEvidence
 from requorum.survey.readers import since_restore
 
 MAX_ENTRIES = 50_000

@@ -6,11 +6,11 @@ import secrets
 from collections.abc import Sequence
 from dataclasses import replace
 
-from requorum.errors import RequorumError
-from requorum.evidence import backup_order
-from requorum.evidence.model import SnapshotEvidence, SnapshotTimeline
+from requorum.base.errors import RequorumError
 from requorum.survey.compare.merge import OpenPath
 from requorum.survey.compare.pairwise import DbFile
+from requorum.survey.evidence import backup_order
+from requorum.survey.evidence.model import SnapshotEvidence, SnapshotTimeline
 from requorum.survey.readers import bases, data_dir
 
 

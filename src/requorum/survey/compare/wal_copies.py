@@ -9,15 +9,15 @@ import re
 from collections.abc import Iterator, Sequence
 from dataclasses import replace
 
-from requorum.datafiles.files import as_archive
-from requorum.errors import RequorumError
-from requorum.evidence.leftovers import CUT_OFF_LOG, FOREIGN, STRAY_WAL, LeftoverDir
-from requorum.evidence.model import IndexRange, LogEvidence, MemberEvidence, SnapshotEvidence, WalCopy, known
-from requorum.evidence.wal_timeline import Disk
+from requorum.base.errors import RequorumError
 from requorum.hosts.connection import Connection
 from requorum.hosts.location import Location
 from requorum.hosts.parallel import parallel_map
 from requorum.survey.compare.merge import OpenPath
+from requorum.survey.datafiles.files import as_archive
+from requorum.survey.evidence.leftovers import CUT_OFF_LOG, FOREIGN, STRAY_WAL, LeftoverDir
+from requorum.survey.evidence.model import IndexRange, LogEvidence, MemberEvidence, SnapshotEvidence, WalCopy, known
+from requorum.survey.evidence.wal_timeline import Disk
 from requorum.survey.readers import bases, data_dir
 from requorum.survey.readers import wal as wal_reader
 

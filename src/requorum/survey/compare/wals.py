@@ -7,12 +7,12 @@ import itertools
 from collections import defaultdict
 from collections.abc import Callable, Iterator, Sequence
 
-from requorum.errors import RequorumError
-from requorum.evidence.model import Comparison, Fork, LogEvidence, MemberEvidence
-from requorum.evidence.timelines import wals_overlap
+from requorum.base.errors import RequorumError
 from requorum.hosts.connection import Connection
 from requorum.survey.compare import pairwise
 from requorum.survey.compare.pairwise import DbFile, LiveDb
+from requorum.survey.evidence.model import Comparison, Fork, LogEvidence, MemberEvidence
+from requorum.survey.evidence.timelines import wals_overlap
 from requorum.survey.readers import data_dir
 
 PARTS = 16

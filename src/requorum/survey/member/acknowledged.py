@@ -8,11 +8,11 @@ import json
 from collections.abc import Sequence
 from dataclasses import replace
 
-from requorum.errors import RequorumError
-from requorum.etcdfiles import server_messages
-from requorum.evidence.model import MemberEvidence
+from requorum.base.errors import RequorumError
+from requorum.etcd import server_messages
 from requorum.hosts.connection import Connection, Connections
 from requorum.hosts.system import net
+from requorum.survey.evidence.model import MemberEvidence
 
 
 def with_acknowledged(members: Sequence[MemberEvidence], connections: Connections) -> list[MemberEvidence]:

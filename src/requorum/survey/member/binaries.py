@@ -4,15 +4,16 @@ import os
 from collections.abc import Sequence
 from pathlib import Path
 
+from requorum.base.errors import RequorumError, Unreachable
 from requorum.deployments import units
 from requorum.deployments.config import MemberConfig
 from requorum.deployments.values import Deployment
-from requorum.errors import RequorumError, Unreachable
-from requorum.etcd import binaries, versions
-from requorum.etcd.binaries import Binaries
-from requorum.evidence.model import MemberEvidence, Unknown
+from requorum.etcd import versions
 from requorum.hosts.connection import Connection
+from requorum.hosts.etcd_programs import binaries
+from requorum.hosts.etcd_programs.binaries import Binaries
 from requorum.hosts.system import commands, cri, processes
+from requorum.survey.evidence.model import MemberEvidence, Unknown
 
 
 def find(connection: Connection, deployment: Deployment, config: MemberConfig) -> Binaries | Unknown:

@@ -7,9 +7,9 @@ cluster that has writes, because a restore may have lowered the revision on purp
 import contextlib
 from pathlib import Path
 
-from requorum.evidence.model import MemberConfig, MemberEvidence
+from requorum.base.runtime.state import file_key, replace_file, state_directory
 from requorum.hosts.system import files
-from requorum.runtime.state import file_key, replace_file, state_directory
+from requorum.survey.evidence.model import MemberConfig, MemberEvidence
 
 
 def _path(config: MemberConfig) -> Path:

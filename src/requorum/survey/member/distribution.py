@@ -4,16 +4,16 @@ from collections.abc import Sequence
 from dataclasses import replace
 from pathlib import Path
 
+from requorum.base.errors import RequorumError
+from requorum.deployments.distributions import detect
+from requorum.deployments.distributions.values import DEFAULT_ROOTS, TITLES, Installation
 from requorum.deployments.values import AnySpec
-from requorum.distributions import detect
-from requorum.distributions.values import DEFAULT_ROOTS, TITLES, Installation
-from requorum.errors import RequorumError
-from requorum.evidence.model import MemberEvidence, Unknown
 from requorum.hosts.connection import Connection, Connections
 from requorum.hosts.parallel import parallel_map
 from requorum.hosts.system import systemd
 from requorum.hosts.system.commands import ProgramError
 from requorum.inventory.inventory import Host
+from requorum.survey.evidence.model import MemberEvidence, Unknown
 
 
 def recognize(

@@ -2,11 +2,11 @@
 
 from dataclasses import replace
 
+from requorum.base.errors import RequorumError, Unreachable
 from requorum.deployments import kinds, units
 from requorum.deployments.values import Deployment
-from requorum.errors import RequorumError, Unreachable
-from requorum.evidence.model import Ending, MemberEvidence
 from requorum.hosts.connection import Connection
+from requorum.survey.evidence.model import Ending, MemberEvidence
 
 
 def with_ending(connection: Connection, member: MemberEvidence, deployment: Deployment) -> MemberEvidence:

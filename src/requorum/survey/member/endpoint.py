@@ -10,15 +10,15 @@ from collections.abc import Callable, Sequence
 from dataclasses import dataclass, replace
 from typing import Any, TypeVar
 
+from requorum.base.errors import RequorumError
 from requorum.deployments import surroundings
 from requorum.deployments.config import MemberConfig
-from requorum.errors import RequorumError
-from requorum.etcd import client, output
-from requorum.etcd.binaries import Binaries
-from requorum.etcdfiles import datadir
-from requorum.etcdfiles.mvcc import live_db
+from requorum.etcd import datadir, output
+from requorum.etcd.mvcc import live_db
 from requorum.hosts.connection import Connection
 from requorum.hosts.credentials import Credentials
+from requorum.hosts.etcd_programs import client
+from requorum.hosts.etcd_programs.binaries import Binaries
 from requorum.hosts.system import commands
 
 T = TypeVar("T")

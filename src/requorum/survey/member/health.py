@@ -12,13 +12,13 @@ import re
 from collections.abc import Callable
 from dataclasses import dataclass
 
+from requorum.base.errors import RequorumError, Unreachable
 from requorum.deployments.config import MemberConfig
-from requorum.errors import RequorumError, Unreachable
 from requorum.etcd import output
-from requorum.etcd.binaries import Binaries
-from requorum.evidence.model import Unknown
 from requorum.hosts.connection import Connection
+from requorum.hosts.etcd_programs.binaries import Binaries
 from requorum.hosts.system import commands, net
+from requorum.survey.evidence.model import Unknown
 from requorum.survey.member.endpoint import Denied, Endpoint
 
 _METRIC = re.compile(r'^etcd_(?P<name>\w+)(?:\{\w+="(?P<label>[^"\n]*)"\})? (?P<value>[\d.e+]+)$', re.MULTILINE)

@@ -13,11 +13,11 @@ from cryptography.exceptions import InvalidSignature, UnsupportedAlgorithm
 from cryptography.hazmat.primitives import serialization
 from cryptography.hazmat.primitives.asymmetric.types import PublicKeyTypes
 
-from requorum.errors import UsageError
-from requorum.evidence.key_files import KeyFacts, Kind
+from requorum.base.errors import UsageError
 from requorum.hosts.connection import Connection
 from requorum.hosts.system import files
-from requorum.kubernetes.storage import encryption
+from requorum.survey.evidence.key_files import KeyFacts, Kind
+from requorum.survey.kubernetes import encryption
 from requorum.survey.member import tls
 
 _INVALID = (ValueError, TypeError, UnsupportedAlgorithm, x509.InvalidVersion, x509.DuplicateExtension)

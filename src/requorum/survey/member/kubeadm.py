@@ -14,7 +14,10 @@ from cryptography.hazmat.primitives.serialization import Encoding
 from requorum.deployments import kubelet, parked_manifests
 from requorum.deployments.controlplane import pods
 from requorum.deployments.controlplane.programs import API_SERVER, Launch
-from requorum.evidence.kubeadm import (
+from requorum.hosts import machine
+from requorum.hosts.connection import Connection
+from requorum.hosts.system import commands, cri, files, kubeadm_files, net
+from requorum.survey.evidence.kubeadm import (
     CERTIFICATES,
     KUBECONFIGS,
     KUBELET,
@@ -26,10 +29,7 @@ from requorum.evidence.kubeadm import (
     Setup,
     addresses_in,
 )
-from requorum.evidence.model import Certificate, HostEvidence, MemberEvidence, as_static_pod
-from requorum.hosts import machine
-from requorum.hosts.connection import Connection
-from requorum.hosts.system import commands, cri, files, kubeadm_files, net
+from requorum.survey.evidence.model import Certificate, HostEvidence, MemberEvidence, as_static_pod
 from requorum.survey.member import tls
 
 OLDEST_MINOR = 22

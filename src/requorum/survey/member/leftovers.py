@@ -4,19 +4,14 @@ import os
 from collections.abc import Mapping, Sequence
 from dataclasses import replace
 
+from requorum.base.errors import RequorumError
 from requorum.deployments import kinds, units
 from requorum.deployments.systemd.values import DEFAULT_UNIT
 from requorum.deployments.values import Deployment
-from requorum.errors import RequorumError
-from requorum.etcdfiles.datadir import Layout
-from requorum.evidence.leftovers import DB, RECEIVED_DB, LeftoverDir, LeftoverFile, Leftovers, UnreadPath
-from requorum.evidence.model import (
-    LogEvidence,
-    MemberEvidence,
-    ProcessEvidence,
-    Unknown,
-)
+from requorum.etcd.datadir import Layout
 from requorum.hosts.connection import Connection
+from requorum.survey.evidence.leftovers import DB, RECEIVED_DB, LeftoverDir, LeftoverFile, Leftovers, UnreadPath
+from requorum.survey.evidence.model import LogEvidence, MemberEvidence, ProcessEvidence, Unknown
 from requorum.survey.readers import causes, leftovers
 
 

@@ -6,13 +6,13 @@ Invariant: the result has one of the ``DOWN_CODES`` only with evidence that the 
 import os
 from dataclasses import replace
 
+from requorum.base.errors import RequorumError
 from requorum.deployments import surroundings
 from requorum.deployments.config import MemberConfig
-from requorum.errors import RequorumError
-from requorum.etcd.binaries import Binaries
-from requorum.evidence.model import LiveEvidence, MemberEvidence, ProcessEvidence, Unknown, known
 from requorum.hosts.connection import Connection
+from requorum.hosts.etcd_programs.binaries import Binaries
 from requorum.hosts.system import net, processes
+from requorum.survey.evidence.model import LiveEvidence, MemberEvidence, ProcessEvidence, Unknown, known
 from requorum.survey.member import health, status
 from requorum.survey.readers import data_dir
 

@@ -9,6 +9,8 @@ import re
 from collections.abc import Sequence
 from dataclasses import dataclass, replace
 
+from requorum.base.errors import RequorumError, Unreachable
+from requorum.base.shell import shell_scripts
 from requorum.deployments import hostfile, kinds, settings
 from requorum.deployments.config import MemberConfig
 from requorum.deployments.systemd import observation
@@ -16,14 +18,12 @@ from requorum.deployments.systemd.values import Observation, UnitSpec
 from requorum.deployments.values import Deployment
 from requorum.deployments.workload.launch import DataOutOfReach
 from requorum.deployments.wrappers import programs
-from requorum.errors import RequorumError, Unreachable
-from requorum.etcd import binaries
-from requorum.etcd.binaries import Binaries
-from requorum.evidence.model import HostEvidence, MemberEvidence, Unknown
 from requorum.hosts.connection import Connection
+from requorum.hosts.etcd_programs import binaries
+from requorum.hosts.etcd_programs.binaries import Binaries
 from requorum.hosts.system import helper
 from requorum.inventory.inventory import Host
-from requorum.shell import shell_scripts
+from requorum.survey.evidence.model import HostEvidence, MemberEvidence, Unknown
 from requorum.survey.member import binaries as member_binaries
 from requorum.survey.member import status
 

@@ -9,17 +9,17 @@ from collections.abc import Iterator, Sequence
 from dataclasses import replace
 from pathlib import Path
 
+from requorum.base.errors import RequorumError
 from requorum.deployments import kubelet, settings
 from requorum.deployments.controlplane import pods, programs, readiness
 from requorum.deployments.controlplane.programs import API_SERVER, Launch
 from requorum.deployments.kubelet import Kubelet
 from requorum.deployments.staticpod import cgroups, supervision
-from requorum.errors import RequorumError
-from requorum.evidence.model import ControlPod, HostEvidence, MemberEvidence, as_static_pod
-from requorum.evidence.node import Containerd, Image, NodeFacts, NodeFault
 from requorum.hosts.connection import Connection
 from requorum.hosts.system import commands, cri, files, net, pod_logs, processes, systemd, unit_endings
 from requorum.hosts.system.systemd import Unit
+from requorum.survey.evidence.model import ControlPod, HostEvidence, MemberEvidence, as_static_pod
+from requorum.survey.evidence.node import Containerd, Image, NodeFacts, NodeFault
 from requorum.survey.readers import containerd_state, node_files
 from requorum.survey.readers.node_files import KubeletFiles
 

@@ -5,8 +5,8 @@ from dataclasses import replace
 
 from requorum.deployments import name_resolution, surroundings
 from requorum.deployments.settings import DEFAULT_PEER_URL
-from requorum.evidence.model import MemberEvidence, Peer
 from requorum.hosts.connection import Connection
+from requorum.survey.evidence.model import MemberEvidence, Peer
 
 
 def recorded(member: MemberEvidence) -> tuple[str, ...]:

@@ -6,9 +6,9 @@ from collections.abc import Iterator, Sequence
 
 from requorum.deployments.systemd import unitfile
 from requorum.deployments.systemd.unitfile import Assignment
-from requorum.evidence.start import Preparation
 from requorum.hosts.connection import Connection
 from requorum.hosts.system import systemd
+from requorum.survey.evidence.start import Preparation
 
 _SETTINGS = {
     "LoadCredential": ("credentials", ""),

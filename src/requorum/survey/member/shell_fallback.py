@@ -1,7 +1,7 @@
 """Survey a member whose host has no Python.
 
 The WAL is fetched to this machine and read locally. From the db, only the metadata pages are fetched. Its records are
-not compared until a recovery copies the whole file (see :mod:`requorum.datafiles.copies`).
+not compared until a recovery copies the whole file (see :mod:`requorum.survey.datafiles.copies`).
 
 Fetched files go into a directory with mode 0700 and are removed as soon as they are read. Once etcd has stopped,
 ``snapshot status`` reads the whole db on the host, if a tool there has that command. Otherwise, a small snapshot is read
@@ -20,17 +20,22 @@ from collections.abc import Callable
 from pathlib import Path
 from typing import Any
 
-from requorum.datafiles import copies
-from requorum.errors import RequorumError
-from requorum.etcd import binaries, versions
-from requorum.etcdfiles import datadir
-from requorum.etcdfiles.bolt import bbolt
-from requorum.etcdfiles.datadir import Layout
-from requorum.etcdfiles.faults import EtcdFileError
-from requorum.etcdfiles.mvcc import dbfile, users, verify
-from requorum.etcdfiles.replay import simulate
-from requorum.etcdfiles.wal import waldir
-from requorum.evidence.model import (
+from requorum.base.errors import RequorumError
+from requorum.base.runtime import private_dirs
+from requorum.base.shell import shell_scripts
+from requorum.etcd import datadir, versions
+from requorum.etcd.bolt import bbolt
+from requorum.etcd.datadir import Layout
+from requorum.etcd.faults import EtcdFileError
+from requorum.etcd.mvcc import dbfile, users, verify
+from requorum.etcd.replay import simulate
+from requorum.etcd.wal import waldir
+from requorum.hosts.etcd_programs import binaries
+from requorum.hosts.shell import connection
+from requorum.hosts.shell.connection import Shell
+from requorum.hosts.system import commands, files, hidden_data
+from requorum.survey.datafiles import copies
+from requorum.survey.evidence.model import (
     DbEvidence,
     DbStatus,
     DiskLayout,
@@ -39,11 +44,6 @@ from requorum.evidence.model import (
     SnapshotEvidence,
     Unknown,
 )
-from requorum.hosts.shell import connection
-from requorum.hosts.shell.connection import Shell
-from requorum.hosts.system import commands, files, hidden_data
-from requorum.runtime import private_dirs
-from requorum.shell import shell_scripts
 from requorum.survey.readers import causes, disk_layout
 from requorum.survey.readers import data_dir as data_dir_reader
 from requorum.survey.readers import wal as wal_reader

@@ -9,13 +9,13 @@ from pathlib import Path
 
 import msgspec
 
-from requorum.errors import RequorumError, Unreachable
-from requorum.evidence.model import DiskLayout, MemberConfig, MemberEvidence, Unknown
-from requorum.evidence.shutdown_record import ShutdownRecord
+from requorum.base.errors import RequorumError, Unreachable
+from requorum.base.runtime.state import file_key, state_directory
+from requorum.base.serialization import decoding
 from requorum.hosts.connection import Connection, LocalConnection
 from requorum.hosts.system import files
-from requorum.runtime.state import file_key, state_directory
-from requorum.serialization import decoding
+from requorum.survey.evidence.model import DiskLayout, MemberConfig, MemberEvidence, Unknown
+from requorum.survey.evidence.shutdown_record import ShutdownRecord
 from requorum.survey.readers import causes
 
 FILE_NAME = "power-off.json"

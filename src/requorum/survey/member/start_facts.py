@@ -10,16 +10,16 @@ from dataclasses import replace
 from pathlib import Path
 from urllib.parse import urlsplit
 
+from requorum.base.errors import RequorumError
+from requorum.base.shell import shell_scripts
 from requorum.deployments import kinds, kubelet
-from requorum.errors import RequorumError
-from requorum.evidence.member_state import state_of
-from requorum.evidence.model import Certificate, HostEvidence, MemberConfig, MemberEvidence, as_static_pod
-from requorum.evidence.start import FileSystem, Outcome, PeerProbe, StartFacts, TakenPort
 from requorum.hosts.connection import Connection, Connections
 from requorum.hosts.parallel import Task, parallel_map
 from requorum.hosts.shell.connection import SHELL_FALLBACKS, Shell
 from requorum.hosts.system import files
-from requorum.shell import shell_scripts
+from requorum.survey.evidence.member_state import state_of
+from requorum.survey.evidence.model import Certificate, HostEvidence, MemberConfig, MemberEvidence, as_static_pod
+from requorum.survey.evidence.start import FileSystem, Outcome, PeerProbe, StartFacts, TakenPort
 from requorum.survey.member import node, preparations
 from requorum.survey.readers import data_dir, start_facts
 from requorum.survey.readers.start_facts import Needs, Peer

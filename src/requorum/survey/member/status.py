@@ -7,13 +7,13 @@ from dataclasses import replace
 from typing import Any
 from urllib.parse import urlsplit
 
+from requorum.base.errors import RequorumError
 from requorum.deployments.config import MemberConfig
-from requorum.errors import RequorumError
-from requorum.etcd.binaries import Binaries
-from requorum.evidence.model import DbEvidence, LiveEvidence, LogEvidence, MemberEvidence, Peer, Unknown
 from requorum.hosts.connection import Connection
+from requorum.hosts.etcd_programs.binaries import Binaries
 from requorum.hosts.parallel import parallel_map
 from requorum.hosts.system import commands, net
+from requorum.survey.evidence.model import DbEvidence, LiveEvidence, LogEvidence, MemberEvidence, Peer, Unknown
 from requorum.survey.member import health
 from requorum.survey.member.endpoint import Denied, Endpoint
 

@@ -10,12 +10,12 @@ from pathlib import Path
 from cryptography import x509
 from cryptography.exceptions import InvalidSignature, UnsupportedAlgorithm
 
-from requorum.errors import RequorumError
-from requorum.evidence.model import Certificate, MemberConfig
+from requorum.base.errors import RequorumError
+from requorum.base.shell import shell_scripts
 from requorum.hosts import machine
 from requorum.hosts.connection import Connection
 from requorum.hosts.system import commands, files
-from requorum.shell import shell_scripts
+from requorum.survey.evidence.model import Certificate, MemberConfig
 
 _BLOCK = re.compile(rb"^-----BEGIN ([A-Z0-9 ]+)-----\s[A-Za-z0-9+/=\s]*^-----END \1-----", re.MULTILINE)
 

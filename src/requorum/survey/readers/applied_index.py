@@ -11,20 +11,20 @@ import itertools
 from collections import Counter
 from collections.abc import Iterable, Mapping, Sequence
 
-from requorum.etcdfiles import messages
-from requorum.etcdfiles.bolt.bbolt import BadPage, Bolt
-from requorum.etcdfiles.faults import EtcdFileError
-from requorum.etcdfiles.messages import Entry
-from requorum.etcdfiles.mvcc.dbfile import DbFacts
-from requorum.etcdfiles.mvcc.verify import DbScan
-from requorum.etcdfiles.protowire import WireError
-from requorum.etcdfiles.replay import alignment, matching, permissions, requests, simulate
-from requorum.etcdfiles.replay.simulate import Written
-from requorum.etcdfiles.replay.writes import EntryWrites, WalWrites, fingerprint
-from requorum.etcdfiles.wal import waldir
-from requorum.etcdfiles.wal.waldir import Log
-from requorum.evidence.model import DbEvidence, Reapplied
+from requorum.etcd import messages
+from requorum.etcd.bolt.bbolt import BadPage, Bolt
+from requorum.etcd.faults import EtcdFileError
+from requorum.etcd.messages import Entry
+from requorum.etcd.mvcc.dbfile import DbFacts
+from requorum.etcd.mvcc.verify import DbScan
+from requorum.etcd.protowire import WireError
+from requorum.etcd.replay import alignment, matching, permissions, requests, simulate
+from requorum.etcd.replay.simulate import Written
+from requorum.etcd.replay.writes import EntryWrites, WalWrites, fingerprint
+from requorum.etcd.wal import waldir
+from requorum.etcd.wal.waldir import Log
 from requorum.hosts.timeouts import time_limit
+from requorum.survey.evidence.model import DbEvidence, Reapplied
 from requorum.survey.readers import cache
 
 

@@ -16,8 +16,8 @@ import time
 from collections.abc import Collection, Iterator
 from dataclasses import dataclass
 
-from requorum.evidence.leftovers import BackupJob
 from requorum.hosts.parallel import Task
+from requorum.survey.evidence.leftovers import BackupJob
 from requorum.survey.readers.backup_scripts import Trace, read_text
 
 MAX_JOBS = 200

@@ -12,7 +12,7 @@ import stat
 from collections.abc import Iterator, Sequence
 from dataclasses import dataclass, field, replace
 
-from requorum.shell.words import ASSIGNMENT, Opaque, simple_commands, unquote
+from requorum.base.shell.words import ASSIGNMENT, Opaque, simple_commands, unquote
 
 MAX_SCRIPT_BYTES = 1 << 16
 MAX_SCRIPTS = 16

@@ -12,9 +12,9 @@ from collections import deque
 from collections.abc import Callable, Sequence
 from dataclasses import dataclass, replace
 
-from requorum.evidence.model import DbEvidence, Unknown
-from requorum.evidence.stores import is_side_file
 from requorum.hosts.timeouts import time_limit
+from requorum.survey.evidence.model import DbEvidence, Unknown
+from requorum.survey.evidence.stores import is_side_file
 from requorum.survey.readers import causes, data_dir
 
 MAX_DEPTH = 8

@@ -6,16 +6,16 @@ import dataclasses
 import itertools
 import os
 
-from requorum.etcdfiles import datadir, messages
-from requorum.etcdfiles.bolt.bbolt import BadPage, Bolt
-from requorum.etcdfiles.faults import EtcdFileError
-from requorum.etcdfiles.mvcc import dbfile
-from requorum.etcdfiles.protowire import WireError
-from requorum.etcdfiles.replay import alignment, overlap, requests, simulate
-from requorum.etcdfiles.replay.overlap import Overlap, References
-from requorum.etcdfiles.wal import waldir
-from requorum.evidence.model import LogEvidence, Unknown
+from requorum.etcd import datadir, messages
+from requorum.etcd.bolt.bbolt import BadPage, Bolt
+from requorum.etcd.faults import EtcdFileError
+from requorum.etcd.mvcc import dbfile
+from requorum.etcd.protowire import WireError
+from requorum.etcd.replay import alignment, overlap, requests, simulate
+from requorum.etcd.replay.overlap import Overlap, References
+from requorum.etcd.wal import waldir
 from requorum.hosts.timeouts import time_limit
+from requorum.survey.evidence.model import LogEvidence, Unknown
 from requorum.survey.readers import applied_index, cache, causes, data_dir
 from requorum.survey.readers import wal as wal_reader
 

@@ -5,12 +5,12 @@ from __future__ import annotations
 import os
 from typing import NamedTuple
 
-from requorum.etcdfiles.bolt.bbolt import BadPage, Bolt
-from requorum.etcdfiles.faults import EtcdFileError
-from requorum.etcdfiles.mvcc import verify
-from requorum.etcdfiles.mvcc.dbfile import Fingerprint, fingerprint_of
-from requorum.etcdfiles.mvcc.records import KeyFilter
-from requorum.etcdfiles.mvcc.verify import NO_KEYS, DbScan
+from requorum.etcd.bolt.bbolt import BadPage, Bolt
+from requorum.etcd.faults import EtcdFileError
+from requorum.etcd.mvcc import verify
+from requorum.etcd.mvcc.dbfile import Fingerprint, fingerprint_of
+from requorum.etcd.mvcc.records import KeyFilter
+from requorum.etcd.mvcc.verify import NO_KEYS, DbScan
 
 
 class _Version(NamedTuple):

@@ -5,11 +5,11 @@ Runs on the hosts too: Python 3.8, standard library only.
 
 from __future__ import annotations
 
-from requorum.errors import RequorumError, Unreachable
-from requorum.etcdfiles import faults
-from requorum.evidence.codes import UnknownCode
-from requorum.evidence.model import Unknown
+from requorum.base.errors import RequorumError, Unreachable
+from requorum.etcd import faults
 from requorum.hosts.system import commands
+from requorum.survey.evidence.codes import UnknownCode
+from requorum.survey.evidence.model import Unknown
 
 
 def code_of(err: BaseException) -> UnknownCode:

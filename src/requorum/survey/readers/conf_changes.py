@@ -20,13 +20,13 @@ from collections.abc import Iterator, Sequence
 from dataclasses import dataclass, field
 from typing import Any
 
-from requorum.etcdfiles import messages
-from requorum.etcdfiles.messages import ConfChange, ConfState, Entry
-from requorum.etcdfiles.mvcc.dbfile import DbFacts, MemberRecord
-from requorum.etcdfiles.protowire import WireError
-from requorum.etcdfiles.raft.snapfile import SnapFile
-from requorum.etcdfiles.wal.waldir import Log
-from requorum.evidence.model import Peer, VoterSet
+from requorum.etcd import messages
+from requorum.etcd.messages import ConfChange, ConfState, Entry
+from requorum.etcd.mvcc.dbfile import DbFacts, MemberRecord
+from requorum.etcd.protowire import WireError
+from requorum.etcd.raft.snapfile import SnapFile
+from requorum.etcd.wal.waldir import Log
+from requorum.survey.evidence.model import Peer, VoterSet
 
 
 @dataclass

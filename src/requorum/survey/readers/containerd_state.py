@@ -17,12 +17,12 @@ from dataclasses import dataclass
 from pathlib import Path
 from typing import Any
 
-from requorum.etcdfiles.bolt import bbolt
-from requorum.etcdfiles.bolt.bbolt import BadPage, Bolt, Bucket
-from requorum.etcdfiles.faults import EtcdFileError
-from requorum.evidence.node import Image, NodeFault
+from requorum.etcd.bolt import bbolt
+from requorum.etcd.bolt.bbolt import BadPage, Bolt, Bucket
+from requorum.etcd.faults import EtcdFileError
 from requorum.hosts.system import cri, tar_files
 from requorum.hosts.timeouts import time_limit
+from requorum.survey.evidence.node import Image, NodeFault
 
 METADATA = "io.containerd.metadata.v1.bolt/meta.db"
 BLOBS = "io.containerd.content.v1.content/blobs"

@@ -10,21 +10,23 @@ from dataclasses import replace
 from pathlib import Path
 from typing import Any
 
-from requorum.etcdfiles import datadir, messages
-from requorum.etcdfiles.faults import EtcdFileError
-from requorum.etcdfiles.messages import Entry
-from requorum.etcdfiles.mvcc import dbfile, restored, surviving_keys, usage
-from requorum.etcdfiles.mvcc.dbfile import DbFacts
-from requorum.etcdfiles.mvcc.records import KeyFilter, RevisionDigests
-from requorum.etcdfiles.mvcc.surviving_keys import SurvivorMatch
-from requorum.etcdfiles.mvcc.verify import DbScan
-from requorum.etcdfiles.protowire import WireError
-from requorum.etcdfiles.replay import alignment, auth_bypass, provenance, simulate
-from requorum.etcdfiles.replay.provenance import Provenance, is_recreated_wal
-from requorum.etcdfiles.wal import waldir
-from requorum.etcdfiles.wal.hashes import EntryHashes
-from requorum.etcdfiles.wal.waldir import Log
-from requorum.evidence.model import (
+from requorum.etcd import datadir, messages
+from requorum.etcd.faults import EtcdFileError
+from requorum.etcd.messages import Entry
+from requorum.etcd.mvcc import dbfile, restored, surviving_keys, usage
+from requorum.etcd.mvcc.dbfile import DbFacts
+from requorum.etcd.mvcc.records import KeyFilter, RevisionDigests
+from requorum.etcd.mvcc.surviving_keys import SurvivorMatch
+from requorum.etcd.mvcc.verify import DbScan
+from requorum.etcd.protowire import WireError
+from requorum.etcd.replay import alignment, auth_bypass, provenance, simulate
+from requorum.etcd.replay.provenance import Provenance, is_recreated_wal
+from requorum.etcd.wal import waldir
+from requorum.etcd.wal.hashes import EntryHashes
+from requorum.etcd.wal.waldir import Log
+from requorum.hosts.system import processes
+from requorum.hosts.timeouts import composite, time_limit
+from requorum.survey.evidence.model import (
     DbEvidence,
     DbStatus,
     IndexRange,
@@ -35,8 +37,6 @@ from requorum.evidence.model import (
     Unknown,
     WalAlignment,
 )
-from requorum.hosts.system import processes
-from requorum.hosts.timeouts import composite, time_limit
 from requorum.survey.readers import applied_index, cache, causes
 from requorum.survey.readers import wal as wal_reader
 

@@ -10,10 +10,10 @@ import os
 from dataclasses import dataclass
 from pathlib import Path
 
-from requorum.etcdfiles.datadir import Layout
-from requorum.evidence.model import DiskLayout, Unknown
+from requorum.base.shell.shellwords import quote
+from requorum.etcd.datadir import Layout
 from requorum.hosts.system import files, hidden_data, member_files, mounts
-from requorum.shell.shellwords import quote
+from requorum.survey.evidence.model import DiskLayout, Unknown
 from requorum.survey.readers import causes
 
 

@@ -15,16 +15,16 @@ from collections import deque
 from collections.abc import Iterable, Iterator, Sequence
 from dataclasses import dataclass
 
-from requorum.etcdfiles import messages, protowire
-from requorum.etcdfiles.bolt.bbolt import BadPage, Bolt, LeafItem
-from requorum.etcdfiles.bolt.tree import Tree
-from requorum.etcdfiles.faults import EtcdFileError
-from requorum.etcdfiles.messages import Entry
-from requorum.etcdfiles.mvcc import dbfile
-from requorum.etcdfiles.mvcc.records import KeyFilter
-from requorum.etcdfiles.protowire import WireError
-from requorum.etcdfiles.replay import requests, simulate
-from requorum.etcdfiles.replay.simulate import Written
+from requorum.etcd import messages, protowire
+from requorum.etcd.bolt.bbolt import BadPage, Bolt, LeafItem
+from requorum.etcd.bolt.tree import Tree
+from requorum.etcd.faults import EtcdFileError
+from requorum.etcd.messages import Entry
+from requorum.etcd.mvcc import dbfile
+from requorum.etcd.mvcc.records import KeyFilter
+from requorum.etcd.protowire import WireError
+from requorum.etcd.replay import requests, simulate
+from requorum.etcd.replay.simulate import Written
 from requorum.hosts.timeouts import time_limit
 from requorum.survey.readers import applied_index, cache
 from requorum.survey.readers.source_state import State, entries_of

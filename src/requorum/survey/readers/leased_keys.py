@@ -8,17 +8,17 @@ import re
 from collections.abc import Callable, Iterable, Iterator
 from dataclasses import dataclass
 
-from requorum.etcdfiles import messages
-from requorum.etcdfiles.bolt.bbolt import BadPage, Bolt
-from requorum.etcdfiles.bolt.tree import Tree
-from requorum.etcdfiles.faults import EtcdFileError
-from requorum.etcdfiles.messages import Entry, KeyValue
-from requorum.etcdfiles.mvcc import dbfile, live_db
-from requorum.etcdfiles.mvcc.records import KeyFilter
-from requorum.etcdfiles.protowire import WireError
-from requorum.etcdfiles.replay import permissions, requests, simulate
+from requorum.base.runtime.polling import attempts
+from requorum.etcd import messages
+from requorum.etcd.bolt.bbolt import BadPage, Bolt
+from requorum.etcd.bolt.tree import Tree
+from requorum.etcd.faults import EtcdFileError
+from requorum.etcd.messages import Entry, KeyValue
+from requorum.etcd.mvcc import dbfile, live_db
+from requorum.etcd.mvcc.records import KeyFilter
+from requorum.etcd.protowire import WireError
+from requorum.etcd.replay import permissions, requests, simulate
 from requorum.hosts.timeouts import time_limit
-from requorum.runtime.polling import attempts
 from requorum.survey.readers import applied_index, cache
 from requorum.survey.readers.source_state import State, entries_of
 

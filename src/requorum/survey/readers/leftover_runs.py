@@ -8,14 +8,12 @@ import os
 from collections.abc import Iterator, Sequence
 from typing import Any
 
-from requorum.etcdfiles.faults import open_regular
-from requorum.evidence.leftovers import (
-    LeftoverRun,
-)
+from requorum.etcd.faults import open_regular
+from requorum.survey.evidence.leftovers import LeftoverRun
 from requorum.survey.readers.leftover_scanner import Scanner, list_names
 
 _RUN_STATES = ("", "finished", "rolling back", "rolled back")
-"""The states of a run in the order in which they can occur (see :mod:`requorum.run.state.journal`)."""
+"""The states of a run in the order in which they can occur (see :mod:`requorum.runs.state.journal`)."""
 
 
 def find(scanner: Scanner) -> Iterator[LeftoverRun]:

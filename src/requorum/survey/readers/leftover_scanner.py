@@ -9,12 +9,12 @@ import stat
 import time
 from collections.abc import Iterator, Sequence
 
-from requorum.etcdfiles import datadir
-from requorum.etcdfiles.bolt import bbolt
-from requorum.etcdfiles.faults import EtcdFileError, open_regular
-from requorum.etcdfiles.mvcc import dbfile
-from requorum.etcdfiles.wal import waldir
-from requorum.evidence.leftovers import (
+from requorum.etcd import datadir
+from requorum.etcd.bolt import bbolt
+from requorum.etcd.faults import EtcdFileError, open_regular
+from requorum.etcd.mvcc import dbfile
+from requorum.etcd.wal import waldir
+from requorum.survey.evidence.leftovers import (
     CUT_OFF_LOG,
     DB,
     FOREIGN,

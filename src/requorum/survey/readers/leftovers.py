@@ -18,23 +18,16 @@ from dataclasses import replace
 from pathlib import Path
 from typing import Any
 
-from requorum.etcdfiles import datadir, messages
-from requorum.etcdfiles.faults import EtcdFileError
-from requorum.etcdfiles.mvcc import dbfile
-from requorum.etcdfiles.protowire import WireError
-from requorum.etcdfiles.replay import v2keys
-from requorum.etcdfiles.wal import chain, waldir
-from requorum.evidence.leftovers import (
-    DB,
-    RECEIVED_DB,
-    DisplacedFile,
-    LeftoverDir,
-    LeftoverFile,
-    Leftovers,
-)
-from requorum.evidence.model import LogEvidence
+from requorum.etcd import datadir, messages
+from requorum.etcd.faults import EtcdFileError
+from requorum.etcd.mvcc import dbfile
+from requorum.etcd.protowire import WireError
+from requorum.etcd.replay import v2keys
+from requorum.etcd.wal import chain, waldir
 from requorum.hosts.system import hidden_data, open_files, processes
 from requorum.hosts.timeouts import time_limit
+from requorum.survey.evidence.leftovers import DB, RECEIVED_DB, DisplacedFile, LeftoverDir, LeftoverFile, Leftovers
+from requorum.survey.evidence.model import LogEvidence
 from requorum.survey.readers import backup_jobs, leftover_runs, server_log
 from requorum.survey.readers import wal as wal_reader
 from requorum.survey.readers.leftover_scanner import Scanner, list_names, modified_time

@@ -13,11 +13,11 @@ import time
 from collections.abc import Callable, Sequence
 from typing import Tuple
 
-from requorum.etcd import client
-from requorum.etcd.binaries import Binaries
-from requorum.etcdfiles.messages import KeyValue
-from requorum.etcdfiles.mvcc.surviving_keys import hash_content, hash_live_keys
+from requorum.etcd.messages import KeyValue
+from requorum.etcd.mvcc.surviving_keys import hash_content, hash_live_keys
 from requorum.hosts.credentials import Credentials
+from requorum.hosts.etcd_programs import client
+from requorum.hosts.etcd_programs.binaries import Binaries
 from requorum.hosts.system import commands
 from requorum.hosts.timeouts import time_limit
 
@@ -49,7 +49,7 @@ def surviving_hashes(
 
     If the revision has been compacted, fall back to the keys at the revision ``compacted``, which are those that the db
     file has, or else to the current keys. Those created after ``revision`` are omitted. ``key`` is the secret for the
-    hash function (see :mod:`requorum.etcdfiles.mvcc.surviving_keys`).
+    hash function (see :mod:`requorum.etcd.mvcc.surviving_keys`).
     """
     rows: list[_Key] = []
     contents: dict[bytes, bytes] = {}

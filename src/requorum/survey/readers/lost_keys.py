@@ -10,21 +10,21 @@ from collections.abc import Sequence
 from dataclasses import dataclass, field, replace
 from typing import TYPE_CHECKING, Dict, List, Literal, Tuple
 
-from requorum.etcdfiles import messages, spans
-from requorum.etcdfiles.bolt.bbolt import BadPage, Bolt, LeafItem
-from requorum.etcdfiles.faults import EtcdFileError
-from requorum.etcdfiles.messages import Entry
-from requorum.etcdfiles.mvcc import dbfile
-from requorum.etcdfiles.mvcc.dbfile import DbFacts
-from requorum.etcdfiles.protowire import WireError
-from requorum.etcdfiles.replay import permissions, requests, simulate
-from requorum.etcdfiles.wal import waldir
+from requorum.base.runtime.polling import attempts
+from requorum.etcd import messages, spans
+from requorum.etcd.bolt.bbolt import BadPage, Bolt, LeafItem
+from requorum.etcd.faults import EtcdFileError
+from requorum.etcd.messages import Entry
+from requorum.etcd.mvcc import dbfile
+from requorum.etcd.mvcc.dbfile import DbFacts
+from requorum.etcd.protowire import WireError
+from requorum.etcd.replay import permissions, requests, simulate
+from requorum.etcd.wal import waldir
 from requorum.hosts.timeouts import time_limit
-from requorum.runtime.polling import attempts
 from requorum.survey.readers import applied_index, cache
 
 if TYPE_CHECKING:
-    from requorum.etcdfiles.replay.changes import Reconstruction
+    from requorum.etcd.replay.changes import Reconstruction
 
 
 import json
@@ -262,7 +262,7 @@ def _reconstruct(query: Query, facts: DbFacts) -> Reconstruction | None:
     entries = facts.consistent_index - segments[0].first_index if segments else 0
     if not 0 < entries <= query.budget or facts.total_size > query.budget * BYTES_PER_RECORD:
         return None
-    from requorum.etcdfiles.replay import changes  # imported late, because few losses need it
+    from requorum.etcd.replay import changes  # imported late, because few losses need it
 
     return changes.reconstruct(query.db, query.wal_dir)
 

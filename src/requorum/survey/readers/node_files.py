@@ -20,9 +20,9 @@ from dataclasses import dataclass
 from pathlib import Path
 from urllib.parse import quote, urlsplit
 
-from requorum.errors import RequorumError
-from requorum.evidence.node import FaultKind, NodeFault
+from requorum.base.errors import RequorumError
 from requorum.hosts.system import kubeadm_files, processes
+from requorum.survey.evidence.node import FaultKind, NodeFault
 
 API_SECONDS = 2.0
 STARTING_SECONDS = 120.0

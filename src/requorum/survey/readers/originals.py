@@ -10,13 +10,13 @@ import os
 from itertools import chain
 from typing import Iterator
 
-from requorum.etcdfiles import messages
-from requorum.etcdfiles.bolt.bbolt import BadPage
-from requorum.etcdfiles.faults import EtcdFileError
-from requorum.etcdfiles.mvcc import dbfile
-from requorum.etcdfiles.protowire import WireError
-from requorum.etcdfiles.replay import altered, provenance
-from requorum.etcdfiles.wal import waldir
+from requorum.etcd import messages
+from requorum.etcd.bolt.bbolt import BadPage
+from requorum.etcd.faults import EtcdFileError
+from requorum.etcd.mvcc import dbfile
+from requorum.etcd.protowire import WireError
+from requorum.etcd.replay import altered, provenance
+from requorum.etcd.wal import waldir
 from requorum.hosts.timeouts import time_limit
 
 _UNREADABLE = (BadPage, WireError, EtcdFileError, OSError)

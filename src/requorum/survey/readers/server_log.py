@@ -12,8 +12,8 @@ from collections.abc import Iterable, Sequence
 from pathlib import Path
 
 from requorum.etcd import output
-from requorum.evidence.leftovers import ServerLogMarks
 from requorum.hosts.system import commands, files, pod_logs, systemd
+from requorum.survey.evidence.leftovers import ServerLogMarks
 
 MAX_LINES = 5000
 MAX_BYTES = 4 << 20  # ample: an idle member logs a few lines every five minutes

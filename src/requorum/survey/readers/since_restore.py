@@ -4,14 +4,14 @@ from __future__ import annotations
 
 import dataclasses
 
-from requorum.etcdfiles.bolt.bbolt import BadPage, Bolt
-from requorum.etcdfiles.faults import EtcdFileError
-from requorum.etcdfiles.mvcc.dbfile import parse_revision
-from requorum.etcdfiles.protowire import WireError
-from requorum.etcdfiles.replay import restore_point, simulate
-from requorum.etcdfiles.wal import waldir
-from requorum.evidence.model import DbEvidence, IndexRange
+from requorum.etcd.bolt.bbolt import BadPage, Bolt
+from requorum.etcd.faults import EtcdFileError
+from requorum.etcd.mvcc.dbfile import parse_revision
+from requorum.etcd.protowire import WireError
+from requorum.etcd.replay import restore_point, simulate
+from requorum.etcd.wal import waldir
 from requorum.hosts.timeouts import time_limit
+from requorum.survey.evidence.model import DbEvidence, IndexRange
 from requorum.survey.readers import wal as wal_reader
 
 

@@ -4,10 +4,10 @@ from __future__ import annotations
 
 from dataclasses import dataclass
 
-from requorum.etcdfiles import messages
-from requorum.etcdfiles.faults import EtcdFileError
-from requorum.etcdfiles.messages import Entry
-from requorum.etcdfiles.wal import waldir
+from requorum.etcd import messages
+from requorum.etcd.faults import EtcdFileError
+from requorum.etcd.messages import Entry
+from requorum.etcd.wal import waldir
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)

@@ -17,10 +17,10 @@ import ssl
 from dataclasses import dataclass
 from pathlib import Path
 
-from requorum.evidence.start import FileSystem, Firewall, Outcome, PeerProbe, StartFacts, TakenPort
 from requorum.hosts.parallel import Task
 from requorum.hosts.system import commands, etcd_cmdline, ownership, processes, sockets
 from requorum.hosts.system.files import free_for_root
+from requorum.survey.evidence.start import FileSystem, Firewall, Outcome, PeerProbe, StartFacts, TakenPort
 
 CONNECT_SECONDS = 4.0
 """The time for one connection. The kernel repeats a lost SYN after one and three seconds."""

@@ -10,20 +10,19 @@ import os
 from collections.abc import Iterable, Sequence
 from typing import Callable
 
-from requorum.etcd import versions
-from requorum.etcdfiles import datadir, messages, spans
-from requorum.etcdfiles.faults import Damage, EtcdFileError
-from requorum.etcdfiles.messages import Entry
-from requorum.etcdfiles.mvcc.dbfile import DbFacts, MemberRecord
-from requorum.etcdfiles.protowire import WireError
-from requorum.etcdfiles.raft import snapfile
-from requorum.etcdfiles.raft.snapfile import SnapFile
-from requorum.etcdfiles.replay import alignment, permissions, requests, simulate
-from requorum.etcdfiles.wal import chain, first_start, v2log, waldir
-from requorum.etcdfiles.wal.reading import SEGMENT_BYTES
-from requorum.etcdfiles.wal.waldir import Log
-from requorum.evidence.codes import LogRefusalCode
-from requorum.evidence.model import (
+from requorum.etcd import datadir, messages, spans, versions
+from requorum.etcd.faults import Damage, EtcdFileError
+from requorum.etcd.messages import Entry
+from requorum.etcd.mvcc.dbfile import DbFacts, MemberRecord
+from requorum.etcd.protowire import WireError
+from requorum.etcd.raft import snapfile
+from requorum.etcd.raft.snapfile import SnapFile
+from requorum.etcd.replay import alignment, permissions, requests, simulate
+from requorum.etcd.wal import chain, first_start, v2log, waldir
+from requorum.etcd.wal.reading import SEGMENT_BYTES
+from requorum.etcd.wal.waldir import Log
+from requorum.survey.evidence.codes import LogRefusalCode
+from requorum.survey.evidence.model import (
     MAX_COMPACTIONS,
     SHORT_END,
     Fault,

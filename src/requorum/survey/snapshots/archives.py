@@ -1,9 +1,9 @@
 """Offer the WAL archive as the WAL of a stored backup, and describe what it held."""
 
-from requorum.backups.manifest import format_time
-from requorum.datafiles.failures import NotUnpacked
-from requorum.datafiles.files import DataFiles
-from requorum.evidence.stores import ArchivedWal, archive_path
+from requorum.reports.backup_manifest import format_time
+from requorum.survey.datafiles.failures import NotUnpacked
+from requorum.survey.datafiles.files import DataFiles
+from requorum.survey.evidence.stores import ArchivedWal, archive_path
 
 
 def read(files: DataFiles, backup: str, last: int, *, after: int = 0, hole: str = "") -> ArchivedWal:

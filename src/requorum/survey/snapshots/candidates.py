@@ -6,16 +6,16 @@ from dataclasses import dataclass, replace
 from datetime import UTC, datetime
 from pathlib import Path
 
-from requorum.datafiles.copies import Mirror, Unreadable
-from requorum.datafiles.failures import NotUnpacked
-from requorum.datafiles.files import DataFiles
-from requorum.errors import RequorumError
-from requorum.evidence import backup_order
-from requorum.evidence.model import DbEvidence, SnapshotEvidence, Unknown
+from requorum.base.errors import RequorumError
 from requorum.hosts.connection import Connection
 from requorum.hosts.location import Location
 from requorum.hosts.parallel import parallel_map
 from requorum.hosts.system.files import check_exists
+from requorum.survey.datafiles.copies import Mirror, Unreadable
+from requorum.survey.datafiles.failures import NotUnpacked
+from requorum.survey.datafiles.files import DataFiles
+from requorum.survey.evidence import backup_order
+from requorum.survey.evidence.model import DbEvidence, SnapshotEvidence, Unknown
 from requorum.survey.readers import backups, causes, data_dir
 from requorum.survey.readers.backups import ListedFile, Listing
 from requorum.survey.snapshots import shell_listing

@@ -4,10 +4,10 @@ from collections import Counter
 from collections.abc import Sequence
 from dataclasses import dataclass
 
-from requorum.backups.identity import ClusterIdentity
-from requorum.evidence import backup_order, identity, majority
-from requorum.evidence.model import Comparison, DbEvidence, LogEvidence, MemberEvidence, MergedWal
-from requorum.evidence.timelines import was_just_bootstrapped
+from requorum.survey.evidence import backup_order, identity, majority
+from requorum.survey.evidence.cluster_identity import ClusterIdentity
+from requorum.survey.evidence.model import Comparison, DbEvidence, LogEvidence, MemberEvidence, MergedWal
+from requorum.survey.evidence.timelines import was_just_bootstrapped
 from requorum.survey.snapshots.candidates import Candidate
 
 

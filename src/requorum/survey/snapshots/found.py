@@ -7,10 +7,10 @@ than the disks, and :func:`read_fallbacks` those that can replace damaged disks.
 from collections.abc import Sequence
 from dataclasses import replace
 
-from requorum.evidence.codes import NO_DATA_CODES
-from requorum.evidence.leftovers import SearchedPlace
-from requorum.evidence.model import MemberEvidence, SnapshotEvidence, Unknown
 from requorum.hosts.location import Location
+from requorum.survey.evidence.codes import NO_DATA_CODES
+from requorum.survey.evidence.leftovers import SearchedPlace
+from requorum.survey.evidence.model import MemberEvidence, SnapshotEvidence, Unknown
 from requorum.survey.member import leftovers
 from requorum.survey.snapshots import candidates, places, shortlist
 from requorum.survey.snapshots.candidates import BackupReader, Candidate

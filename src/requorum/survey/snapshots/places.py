@@ -5,8 +5,8 @@ from collections.abc import Iterator
 from dataclasses import dataclass, replace
 from typing import Literal
 
-from requorum.evidence.model import MemberEvidence
 from requorum.inventory.inventory import Inventory
+from requorum.survey.evidence.model import MemberEvidence
 from requorum.survey.member import leftovers
 
 Role = Literal["backup", "superseded", "rolled back"]

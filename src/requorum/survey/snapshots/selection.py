@@ -12,21 +12,21 @@ from collections.abc import Iterable, Sequence
 from dataclasses import replace
 from typing import TYPE_CHECKING
 
-from requorum.backups.archive import layout
-from requorum.backups.archive.layout import Span
-from requorum.etcdfiles import datadir
-from requorum.evidence import identity, source_ids
-from requorum.evidence.model import MemberEvidence, SnapshotEvidence
-from requorum.evidence.source_ids import NamedSnapshot
-from requorum.evidence.stores import ArchivedWal, StoreEvidence, is_in_backup
+from requorum.etcd import datadir
+from requorum.features.backups.archive import layout
+from requorum.features.backups.archive.layout import Span
 from requorum.hosts.location import Location
+from requorum.survey.evidence import identity, source_ids
+from requorum.survey.evidence.model import MemberEvidence, SnapshotEvidence
+from requorum.survey.evidence.source_ids import NamedSnapshot
+from requorum.survey.evidence.stores import ArchivedWal, StoreEvidence, is_in_backup
 from requorum.survey.snapshots import archives, candidates, found, shortlist
 from requorum.survey.snapshots.candidates import BackupReader, Candidate
 from requorum.survey.snapshots.disks import Disks
 from requorum.survey.snapshots.supplied import Supplied, locate_supplied, read_best
 
 if TYPE_CHECKING:
-    from requorum.survey.snapshots.stored import StoredBackups
+    from requorum.features.backups.reading.stored import StoredBackups
 
 
 class Selection:

@@ -3,10 +3,10 @@
 import re
 from collections.abc import Sequence
 
-from requorum.errors import RequorumError
-from requorum.evidence.model import DbEvidence, Unknown
+from requorum.base.errors import RequorumError
+from requorum.base.shell import shell_scripts
 from requorum.hosts.shell.connection import SHELL_FALLBACKS, Shell
-from requorum.shell import shell_scripts
+from requorum.survey.evidence.model import DbEvidence, Unknown
 from requorum.survey.readers import backups, data_dir
 from requorum.survey.readers.backups import ListedFile, Listing
 

@@ -2,11 +2,11 @@
 
 from collections.abc import Callable, Iterator, Sequence
 
-from requorum.etcdfiles.spans import merged
-from requorum.evidence import backup_order
-from requorum.evidence.identity import progress_of
-from requorum.evidence.model import DbEvidence, LogEvidence, SnapshotEvidence
+from requorum.etcd.spans import merged
 from requorum.hosts.location import Location
+from requorum.survey.evidence import backup_order
+from requorum.survey.evidence.identity import progress_of
+from requorum.survey.evidence.model import DbEvidence, LogEvidence, SnapshotEvidence
 from requorum.survey.snapshots.candidates import Candidate, Read
 from requorum.survey.snapshots.disks import Disks, member_ids
 

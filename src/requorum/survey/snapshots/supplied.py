@@ -5,10 +5,10 @@ from collections.abc import Sequence
 from dataclasses import dataclass, replace
 from pathlib import Path
 
-from requorum.datafiles import layouts
-from requorum.errors import RequorumError
-from requorum.evidence.model import SnapshotEvidence, Unknown
+from requorum.base.errors import RequorumError
 from requorum.hosts.location import Location, parse_location
+from requorum.survey.datafiles import layouts
+from requorum.survey.evidence.model import SnapshotEvidence, Unknown
 from requorum.survey.readers import backups
 from requorum.survey.snapshots import candidates, shortlist
 from requorum.survey.snapshots.candidates import BackupReader, Candidate

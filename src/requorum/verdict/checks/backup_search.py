@@ -1,6 +1,6 @@
 """Report where a survey looked for backups, and where it did not."""
 
-from requorum.evidence.model import Survey
+from requorum.survey.evidence.model import Survey
 from requorum.verdict.codes import Reason
 from requorum.verdict.model import Finding
 from requorum.verdict.rules import ReadState

@@ -4,7 +4,7 @@ from collections.abc import Iterator
 from dataclasses import replace
 from datetime import UTC, datetime
 
-from requorum.evidence.model import Certificate, HostEvidence, MemberEvidence, Survey, as_static_pod
+from requorum.survey.evidence.model import Certificate, HostEvidence, MemberEvidence, Survey, as_static_pod
 from requorum.verdict.checks import node
 from requorum.verdict.checks.clocks import SET_CLOCK, format_skew
 from requorum.verdict.codes import FindingCode

@@ -1,7 +1,7 @@
 """Compare the hosts' clocks."""
 
-from requorum.evidence.model import Survey
-from requorum.messages.phrases import format_duration
+from requorum.base.messages.phrases import format_duration
+from requorum.survey.evidence.model import Survey
 from requorum.verdict.model import Finding
 
 MAX_SKEW_SECONDS = 2.0

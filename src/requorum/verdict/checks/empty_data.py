@@ -9,10 +9,10 @@ write since it was created, and nothing else shows earlier data.
 
 from collections.abc import Iterator, Sequence
 
-from requorum.evidence.leftovers import STRAY_WAL
-from requorum.evidence.model import MemberEvidence, Survey, known
-from requorum.evidence.timelines import highest_revision, max_writes_from
-from requorum.messages.phrases import join_names
+from requorum.base.messages.phrases import join_names
+from requorum.survey.evidence.leftovers import STRAY_WAL
+from requorum.survey.evidence.model import MemberEvidence, Survey, known
+from requorum.survey.evidence.timelines import highest_revision, max_writes_from
 from requorum.verdict.checks import leftovers
 from requorum.verdict.cluster import shutdown_record
 from requorum.verdict.codes import Doubt, Reason

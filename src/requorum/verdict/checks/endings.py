@@ -1,7 +1,12 @@
 """Report how each member's etcd last ended. All of this is known only from a past start, so none of it is a danger."""
 
-from requorum.evidence.advice import advice_for
-from requorum.evidence.model import (
+from requorum.base.messages.hint import Hint
+from requorum.base.messages.phrases import format_count, format_duration
+from requorum.base.messages.suggestion import on_host
+from requorum.base.shell import shellwords
+from requorum.base.shell.shellwords import AND, INTO
+from requorum.survey.evidence.advice import advice_for
+from requorum.survey.evidence.model import (
     Ending,
     MemberEvidence,
     Survey,
@@ -9,11 +14,6 @@ from requorum.evidence.model import (
     container_definition,
     engine_and_container,
 )
-from requorum.messages.hint import Hint
-from requorum.messages.phrases import format_count, format_duration
-from requorum.messages.suggestion import on_host
-from requorum.shell import shellwords
-from requorum.shell.shellwords import AND, INTO
 from requorum.verdict.checks import kubelet
 from requorum.verdict.codes import FindingCode
 from requorum.verdict.model import Finding

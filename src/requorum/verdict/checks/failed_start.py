@@ -6,15 +6,15 @@ The causes are wrong file owners, the wrong disk, an interrupted first start, an
 from collections.abc import Sequence
 from typing import Literal
 
+from requorum.base.messages.hint import Hint
+from requorum.base.messages.long_lists import abridged
+from requorum.base.messages.suggestion import on_host, suggest
+from requorum.base.shell import shellwords
+from requorum.base.shell.shellwords import AND, chain, line
 from requorum.etcd.versions import parse
-from requorum.evidence.advice import advice_for
-from requorum.evidence.leftovers import FOREIGN
-from requorum.evidence.model import MemberEvidence, Survey, is_absent
-from requorum.messages.hint import Hint
-from requorum.messages.long_lists import abridged
-from requorum.messages.suggestion import on_host, suggest
-from requorum.shell import shellwords
-from requorum.shell.shellwords import AND, chain, line
+from requorum.survey.evidence.advice import advice_for
+from requorum.survey.evidence.leftovers import FOREIGN
+from requorum.survey.evidence.model import MemberEvidence, Survey, is_absent
 from requorum.verdict import start_checks
 from requorum.verdict.checks.versions import binary_version
 from requorum.verdict.cluster.identity import stale_members

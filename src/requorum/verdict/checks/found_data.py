@@ -2,10 +2,10 @@
 
 from dataclasses import dataclass
 
-from requorum.evidence.leftovers import LeftoverDir
-from requorum.evidence.model import Survey
-from requorum.messages.phrases import join_names
-from requorum.shell import shellwords
+from requorum.base.messages.phrases import join_names
+from requorum.base.shell import shellwords
+from requorum.survey.evidence.leftovers import LeftoverDir
+from requorum.survey.evidence.model import Survey
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)

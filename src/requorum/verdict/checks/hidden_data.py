@@ -7,14 +7,14 @@ data.
 from collections.abc import Sequence
 from dataclasses import replace
 
-from requorum.evidence.host import MissingMount
-from requorum.evidence.leftovers import HidingMount
-from requorum.evidence.model import LiveEvidence, MemberEvidence, Survey, Unknown
-from requorum.messages.hint import Hint, join_hints
-from requorum.messages.long_lists import abridged
-from requorum.messages.phrases import join_names
-from requorum.messages.suggestion import on_host, suggest
-from requorum.shell.shellwords import Line, chain, line, operands
+from requorum.base.messages.hint import Hint, join_hints
+from requorum.base.messages.long_lists import abridged
+from requorum.base.messages.phrases import join_names
+from requorum.base.messages.suggestion import on_host, suggest
+from requorum.base.shell.shellwords import Line, chain, line, operands
+from requorum.survey.evidence.host import MissingMount
+from requorum.survey.evidence.leftovers import HidingMount
+from requorum.survey.evidence.model import LiveEvidence, MemberEvidence, Survey, Unknown
 from requorum.verdict.cluster.wal_checks import is_running
 from requorum.verdict.codes import Reason
 from requorum.verdict.explain.restart import Restart, commands_for

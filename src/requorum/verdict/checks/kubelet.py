@@ -3,11 +3,11 @@
 A finding is a danger only if a start is certain to fail. A run starts a daemon that is merely stopped.
 """
 
-from requorum.evidence.model import CgroupMismatch, Daemon, KubeletEvidence, MemberEvidence
-from requorum.messages.hint import Hint
-from requorum.messages.suggestion import on_host
-from requorum.shell import shellwords
-from requorum.shell.shellwords import AND, quote
+from requorum.base.messages.hint import Hint
+from requorum.base.messages.suggestion import on_host
+from requorum.base.shell import shellwords
+from requorum.base.shell.shellwords import AND, quote
+from requorum.survey.evidence.model import CgroupMismatch, Daemon, KubeletEvidence, MemberEvidence
 from requorum.verdict.codes import FindingCode
 from requorum.verdict.model import Finding, Level
 

@@ -4,8 +4,12 @@ import functools
 from collections.abc import Callable, Iterator, Sequence
 from typing import Concatenate, ParamSpec, TypeVar
 
-from requorum.errors import Refused
-from requorum.evidence.leftovers import (
+from requorum.base.errors import Refused
+from requorum.base.messages.hint import Hint, join_hints
+from requorum.base.messages.suggestion import suggest
+from requorum.base.shell import shellwords
+from requorum.base.shell.shellwords import AND, quote
+from requorum.survey.evidence.leftovers import (
     CUT_OFF_LOG,
     DB,
     FOREIGN,
@@ -16,16 +20,7 @@ from requorum.evidence.leftovers import (
     LeftoverRun,
     Leftovers,
 )
-from requorum.evidence.model import (
-    MemberEvidence,
-    Survey,
-    Unknown,
-    is_power_run,
-)
-from requorum.messages.hint import Hint, join_hints
-from requorum.messages.suggestion import suggest
-from requorum.shell import shellwords
-from requorum.shell.shellwords import AND, quote
+from requorum.survey.evidence.model import MemberEvidence, Survey, Unknown, is_power_run
 from requorum.verdict.checks import found_data, hidden_data
 from requorum.verdict.codes import FindingCode, Reason
 from requorum.verdict.explain import rolled_back

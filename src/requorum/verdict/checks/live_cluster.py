@@ -9,9 +9,9 @@ import itertools
 from collections.abc import Sequence
 from dataclasses import dataclass, replace
 
-from requorum.evidence.member_state import is_examined, may_have_quorum
-from requorum.evidence.model import LiveEvidence, MemberEvidence, Survey, Unknown
-from requorum.messages.phrases import join_names
+from requorum.base.messages.phrases import join_names
+from requorum.survey.evidence.member_state import is_examined, may_have_quorum
+from requorum.survey.evidence.model import LiveEvidence, MemberEvidence, Survey, Unknown
 from requorum.verdict.checks import hidden_data
 from requorum.verdict.checks.members import is_inaccessible
 from requorum.verdict.checks.stopped_disk import MAX_IN_FLIGHT, ahead_of_live

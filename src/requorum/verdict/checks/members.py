@@ -2,21 +2,14 @@
 
 from collections.abc import Sequence
 
+from requorum.base.messages.phrases import format_count
+from requorum.base.shell import shellwords
 from requorum.etcd.versions import fixed_in, serious_bugs
-from requorum.evidence.codes import NO_DATA_CODES
-from requorum.evidence.majority import could_not_compare, max_unconfirmed_writes
-from requorum.evidence.member_state import is_examined, state_of
-from requorum.evidence.model import (
-    MANUAL_FENCE_PREFIX,
-    SHORT_END,
-    Fault,
-    MemberEvidence,
-    Survey,
-    Unknown,
-)
-from requorum.evidence.revision_bumps import may_include_bump
-from requorum.messages.phrases import format_count
-from requorum.shell import shellwords
+from requorum.survey.evidence.codes import NO_DATA_CODES
+from requorum.survey.evidence.majority import could_not_compare, max_unconfirmed_writes
+from requorum.survey.evidence.member_state import is_examined, state_of
+from requorum.survey.evidence.model import MANUAL_FENCE_PREFIX, SHORT_END, Fault, MemberEvidence, Survey, Unknown
+from requorum.survey.evidence.revision_bumps import may_include_bump
 from requorum.verdict.checks import certificates, endings, failed_start, hidden_data, leftovers, settings, versions
 from requorum.verdict.checks.clocks import clock_findings, suspected_clock_error
 from requorum.verdict.checks.stopped_disk import describe_ignored_db

@@ -6,11 +6,11 @@ A finding is a danger only if etcd's own pod is certain to fail on it.
 from collections.abc import Iterator
 from typing import get_args
 
-from requorum.evidence.model import HostEvidence, MemberEvidence, Survey, as_static_pod
-from requorum.evidence.node import REGENERATED, FaultKind, NodeFault
-from requorum.messages.hint import Hint
-from requorum.messages.suggestion import suggest
-from requorum.shell.shellwords import AND, INTO, Syntax, join
+from requorum.base.messages.hint import Hint
+from requorum.base.messages.suggestion import suggest
+from requorum.base.shell.shellwords import AND, INTO, Syntax, join
+from requorum.survey.evidence.model import HostEvidence, MemberEvidence, Survey, as_static_pod
+from requorum.survey.evidence.node import REGENERATED, FaultKind, NodeFault
 from requorum.verdict.codes import FindingCode
 from requorum.verdict.explain import renewal
 from requorum.verdict.model import Finding, Level

@@ -3,10 +3,10 @@
 from collections.abc import Collection, Iterator
 from typing import Literal
 
-from requorum.evidence.codes import KEY_CODES, NOT_UNPACKED_CODES
-from requorum.evidence.model import Survey, Unknown
-from requorum.evidence.packing import Packing
-from requorum.messages.long_lists import abridged
+from requorum.base.messages.long_lists import abridged
+from requorum.survey.evidence.codes import KEY_CODES, NOT_UNPACKED_CODES
+from requorum.survey.evidence.model import Survey, Unknown
+from requorum.survey.evidence.packing import Packing
 from requorum.verdict.codes import Reason
 from requorum.verdict.model import Finding
 

@@ -9,11 +9,11 @@ import re
 from collections.abc import Callable, Iterator, Sequence
 from urllib.parse import urlsplit
 
+from requorum.base.shell.shellwords import AND, join
 from requorum.etcd.versions import parse
-from requorum.evidence.member_state import state_of
-from requorum.evidence.model import Certificate, MemberEvidence, Survey
-from requorum.evidence.start import Outcome, PeerProbe
-from requorum.shell.shellwords import AND, join
+from requorum.survey.evidence.member_state import state_of
+from requorum.survey.evidence.model import Certificate, MemberEvidence, Survey
+from requorum.survey.evidence.start import Outcome, PeerProbe
 from requorum.verdict.checks.versions import binary_version
 from requorum.verdict.explain import renewal
 from requorum.verdict.model import Finding, Level

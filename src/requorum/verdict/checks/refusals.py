@@ -5,15 +5,11 @@ An etcd that a Kubernetes distribution runs is never changed, because the distri
 
 from collections.abc import Sequence
 
-from requorum.distributions.values import TITLES
-from requorum.errors import Refused
-from requorum.evidence.model import (
-    DbEvidence,
-    MemberEvidence,
-    Survey,
-)
-from requorum.messages.long_lists import abridged
-from requorum.shell.shellwords import quote
+from requorum.base.errors import Refused
+from requorum.base.messages.long_lists import abridged
+from requorum.base.shell.shellwords import quote
+from requorum.deployments.distributions.values import TITLES
+from requorum.survey.evidence.model import DbEvidence, MemberEvidence, Survey
 from requorum.verdict import model
 from requorum.verdict.checks import leftovers, settings, versions
 from requorum.verdict.cluster.view import ClusterView

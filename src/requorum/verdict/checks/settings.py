@@ -9,18 +9,12 @@ from collections.abc import Sequence
 from dataclasses import replace
 from urllib.parse import urlsplit
 
+from requorum.base.messages.hint import Hint
+from requorum.base.messages.suggestion import on_host
+from requorum.base.shell.shellwords import AND, Syntax, join
 from requorum.etcd.versions import minor_of, parse
-from requorum.evidence.advice import advice_for
-from requorum.evidence.model import (
-    Hazard,
-    MemberConfig,
-    MemberEvidence,
-    Setting,
-    Survey,
-)
-from requorum.messages.hint import Hint
-from requorum.messages.suggestion import on_host
-from requorum.shell.shellwords import AND, Syntax, join
+from requorum.survey.evidence.advice import advice_for
+from requorum.survey.evidence.model import Hazard, MemberConfig, MemberEvidence, Setting, Survey
 from requorum.verdict.checks import peer_connections
 from requorum.verdict.checks.versions import binary_version
 from requorum.verdict.codes import Refusal

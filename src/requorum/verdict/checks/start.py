@@ -2,13 +2,13 @@
 
 from collections.abc import Iterator, Sequence
 
-from requorum.evidence.advice import advice_for
-from requorum.evidence.member_state import state_of
-from requorum.evidence.model import MemberEvidence, Survey, as_static_pod
-from requorum.evidence.start import FileSystem, TakenPort
-from requorum.messages.hint import Hint
-from requorum.messages.suggestion import Suggestion, on_host, suggest
-from requorum.shell.shellwords import AND, join, quote
+from requorum.base.messages.hint import Hint
+from requorum.base.messages.suggestion import Suggestion, on_host, suggest
+from requorum.base.shell.shellwords import AND, join, quote
+from requorum.survey.evidence.advice import advice_for
+from requorum.survey.evidence.member_state import state_of
+from requorum.survey.evidence.model import MemberEvidence, Survey, as_static_pod
+from requorum.survey.evidence.start import FileSystem, TakenPort
 from requorum.verdict.checks import certificates, node, peer_connections
 from requorum.verdict.cluster.addresses import suggest_addresses
 from requorum.verdict.model import Finding

@@ -12,12 +12,12 @@ from collections.abc import Sequence
 from dataclasses import dataclass, replace
 from typing import Literal
 
-from requorum.evidence.majority import matches_others, max_unique_writes, writes_after
-from requorum.evidence.model import DbEvidence, LiveEvidence, LogEvidence, MemberEvidence, Survey, Unknown
-from requorum.evidence.ranges import count, within
-from requorum.evidence.revision_bumps import format_max_writes
-from requorum.evidence.timelines import cluster_restore_revision, find_fork_point, known_commit, wals_overlap
-from requorum.messages.phrases import format_count
+from requorum.base.messages.phrases import format_count
+from requorum.survey.evidence.majority import matches_others, max_unique_writes, writes_after
+from requorum.survey.evidence.model import DbEvidence, LiveEvidence, LogEvidence, MemberEvidence, Survey, Unknown
+from requorum.survey.evidence.ranges import count, within
+from requorum.survey.evidence.revision_bumps import format_max_writes
+from requorum.survey.evidence.timelines import cluster_restore_revision, find_fork_point, known_commit, wals_overlap
 from requorum.verdict.cluster.cluster_id import EACH_SIDE
 from requorum.verdict.cluster.db_checks import check_index_beyond_wals, describe_failed_check, describe_separate_restore
 from requorum.verdict.cluster.wal_checks import is_running

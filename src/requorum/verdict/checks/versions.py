@@ -4,11 +4,7 @@ import re
 from collections.abc import Sequence
 
 from requorum.etcd.versions import minor_of
-from requorum.evidence.model import (
-    DbEvidence,
-    MemberEvidence,
-    Survey,
-)
+from requorum.survey.evidence.model import DbEvidence, MemberEvidence, Survey
 from requorum.verdict.model import Finding
 
 _DIGITS = re.compile("[0-9]{1,9}")

@@ -2,8 +2,8 @@
 
 import ipaddress
 
-from requorum.evidence.kubeadm import addresses_in
-from requorum.evidence.model import MemberEvidence, Survey, as_static_pod
+from requorum.survey.evidence.kubeadm import addresses_in
+from requorum.survey.evidence.model import MemberEvidence, Survey, as_static_pod
 from requorum.verdict.cluster.identity import member_id, recorded_peers
 
 

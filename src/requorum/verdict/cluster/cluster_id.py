@@ -10,14 +10,9 @@ message calls it newer.
 from collections import Counter
 from collections.abc import Collection, Iterable, Mapping, Sequence
 
-from requorum.evidence.model import (
-    LogEvidence,
-    MemberEvidence,
-    Peer,
-    Survey,
-)
-from requorum.evidence.timelines import TOKEN_PREFIX, highest_revision, member_restore_revision
-from requorum.messages.phrases import join_names
+from requorum.base.messages.phrases import join_names
+from requorum.survey.evidence.model import LogEvidence, MemberEvidence, Peer, Survey
+from requorum.survey.evidence.timelines import TOKEN_PREFIX, highest_revision, member_restore_revision
 from requorum.verdict.codes import Reason
 from requorum.verdict.model import Finding
 from requorum.verdict.rules import Clusters

@@ -9,7 +9,8 @@ from collections import Counter
 from collections.abc import Callable, Collection, Hashable, Mapping, Sequence
 from dataclasses import dataclass, field
 
-from requorum.evidence.model import (
+from requorum.base.messages.phrases import join_names
+from requorum.survey.evidence.model import (
     MAX_COMPACTIONS,
     Comparison,
     DbEvidence,
@@ -18,8 +19,7 @@ from requorum.evidence.model import (
     MergedWal,
     Unknown,
 )
-from requorum.evidence.timelines import count_bootstrap_entries, member_restore_revision, wiped_after_restore
-from requorum.messages.phrases import join_names
+from requorum.survey.evidence.timelines import count_bootstrap_entries, member_restore_revision, wiped_after_restore
 from requorum.verdict.cluster.restore_points import describe_later_restore
 from requorum.verdict.codes import Doubt, Reason
 from requorum.verdict.model import Finding

@@ -8,9 +8,9 @@ cannot prove that no write was lost.
 from collections.abc import Iterable, Sequence
 from dataclasses import dataclass
 
-from requorum.evidence.model import LogEvidence, MemberEvidence
-from requorum.evidence.timelines import wiped_after_restore
-from requorum.messages.phrases import join_names
+from requorum.base.messages.phrases import join_names
+from requorum.survey.evidence.model import LogEvidence, MemberEvidence
+from requorum.survey.evidence.timelines import wiped_after_restore
 from requorum.verdict.cluster.db_checks import describe_separate_restore
 from requorum.verdict.cluster.view import ClusterView
 from requorum.verdict.cluster.wal_checks import majority, read_quorum, was_read_to_end

@@ -9,7 +9,7 @@ from collections.abc import Iterable, Sequence
 from dataclasses import dataclass
 
 from requorum.etcd.versions import parse
-from requorum.evidence.model import MemberEvidence, Peer, Survey
+from requorum.survey.evidence.model import MemberEvidence, Peer, Survey
 from requorum.verdict.model import Finding
 
 

@@ -4,7 +4,7 @@ A cluster that was wiped and restarted looks exactly like a young one, so no att
 journals are not used: a later restore by hand reuses the token in the configuration, and with it the cluster ID.
 """
 
-from requorum.evidence.timelines import wiped_after_restore
+from requorum.survey.evidence.timelines import wiped_after_restore
 from requorum.verdict.cluster.restore_points import restore_revision
 from requorum.verdict.cluster.view import ClusterView
 from requorum.verdict.model import Origin

@@ -2,8 +2,8 @@
 
 from collections.abc import Sequence
 
-from requorum.evidence.model import DbEvidence, IndexRange, LogEvidence, MemberEvidence
-from requorum.evidence.ranges import count, minus, within
+from requorum.survey.evidence.model import DbEvidence, IndexRange, LogEvidence, MemberEvidence
+from requorum.survey.evidence.ranges import count, minus, within
 
 
 def restore_revision(wal: LogEvidence, db: DbEvidence) -> tuple[int, bool]:

@@ -3,11 +3,20 @@
 from collections.abc import Iterator, Sequence
 from dataclasses import replace
 
-from requorum.evidence.model import SHORT_END, STARTUP, DbEvidence, LogEvidence, MemberEvidence, Survey, Unknown, known
-from requorum.evidence.shutdown_record import RecordedDisk, ShutdownRecord
-from requorum.messages.hint import Hint
-from requorum.messages.long_lists import abridged
-from requorum.messages.suggestion import suggest
+from requorum.base.messages.hint import Hint
+from requorum.base.messages.long_lists import abridged
+from requorum.base.messages.suggestion import suggest
+from requorum.survey.evidence.model import (
+    SHORT_END,
+    STARTUP,
+    DbEvidence,
+    LogEvidence,
+    MemberEvidence,
+    Survey,
+    Unknown,
+    known,
+)
+from requorum.survey.evidence.shutdown_record import RecordedDisk, ShutdownRecord
 from requorum.verdict.model import Finding
 
 

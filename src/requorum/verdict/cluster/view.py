@@ -10,17 +10,10 @@ to another timeline, or if it is the same disk as another member's.
 from collections.abc import Collection, Sequence
 from dataclasses import dataclass, replace
 
-from requorum.evidence.majority import find_outvoted, max_unique_writes
-from requorum.evidence.model import (
-    Comparison,
-    LogEvidence,
-    MemberEvidence,
-    Peer,
-    Survey,
-    VoterSet,
-)
-from requorum.evidence.timelines import is_on_timeline, timeline_heads
-from requorum.messages.phrases import join_names
+from requorum.base.messages.phrases import join_names
+from requorum.survey.evidence.majority import find_outvoted, max_unique_writes
+from requorum.survey.evidence.model import Comparison, LogEvidence, MemberEvidence, Peer, Survey, VoterSet
+from requorum.survey.evidence.timelines import is_on_timeline, timeline_heads
 from requorum.verdict.cluster.cluster_id import Ambiguity, choose_cluster, cluster_id_of
 from requorum.verdict.cluster.db_checks import DbChecks, check_dbs
 from requorum.verdict.cluster.identity import Identities, identify_members, member_id, recorded_peers

@@ -3,8 +3,8 @@
 import itertools
 from collections.abc import Sequence
 
-from requorum.evidence.model import LogEvidence, MemberEvidence, VoterSet
-from requorum.evidence.timelines import known_commit
+from requorum.survey.evidence.model import LogEvidence, MemberEvidence, VoterSet
+from requorum.survey.evidence.timelines import known_commit
 from requorum.verdict.cluster.identity import listed_members, member_id
 from requorum.verdict.cluster.wal_checks import WalChecks
 from requorum.verdict.model import Finding

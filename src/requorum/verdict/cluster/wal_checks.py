@@ -11,13 +11,10 @@ import itertools
 from collections.abc import Collection, Mapping, Sequence
 from dataclasses import dataclass
 
-from requorum.evidence.leftovers import CUT_OFF_LOG
-from requorum.evidence.model import (
-    MemberEvidence,
-    VoterSet,
-)
-from requorum.evidence.timelines import known_commit, wiped_after_restore
-from requorum.messages.phrases import join_names
+from requorum.base.messages.phrases import join_names
+from requorum.survey.evidence.leftovers import CUT_OFF_LOG
+from requorum.survey.evidence.model import MemberEvidence, VoterSet
+from requorum.survey.evidence.timelines import known_commit, wiped_after_restore
 from requorum.verdict.cluster.db_checks import describe_separate_restore
 from requorum.verdict.cluster.identity import Identities, member_id
 from requorum.verdict.cluster.restore_points import describe_later_restore

@@ -3,11 +3,11 @@
 import re
 from collections.abc import Sequence
 
-from requorum.evidence.advice import advice_for
-from requorum.evidence.model import Certificate, MemberConfig, MemberEvidence
-from requorum.messages.hint import Hint
-from requorum.messages.suggestion import suggest
-from requorum.shell.shellwords import AND, PIPE, join
+from requorum.base.messages.hint import Hint
+from requorum.base.messages.suggestion import suggest
+from requorum.base.shell.shellwords import AND, PIPE, join
+from requorum.survey.evidence.advice import advice_for
+from requorum.survey.evidence.model import Certificate, MemberConfig, MemberEvidence
 
 KUBEADM = "run `kubeadm certs renew all`, then restart the control-plane pods"
 KUBESPRAY = "run Kubespray's `ansible-playbook -b cluster.yml --tags etcd-secrets -e force_etcd_cert_refresh=true`"

@@ -3,9 +3,15 @@
 from collections.abc import Sequence
 from dataclasses import dataclass
 
-from requorum.evidence.model import HostEvidence, MemberEvidence, as_static_pod, config_and_log, engine_and_container
-from requorum.shell import ctr
-from requorum.shell.shellwords import BACKGROUND, PIPE, THEN, Line, Syntax, line, operands
+from requorum.base.shell import ctr
+from requorum.base.shell.shellwords import BACKGROUND, PIPE, THEN, Line, Syntax, line, operands
+from requorum.survey.evidence.model import (
+    HostEvidence,
+    MemberEvidence,
+    as_static_pod,
+    config_and_log,
+    engine_and_container,
+)
 
 
 @dataclass(frozen=True, slots=True)

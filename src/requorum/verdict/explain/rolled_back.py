@@ -5,10 +5,10 @@ These writes are still on disk, but a normal recovery does not restore them, so 
 
 from collections.abc import Sequence
 
-from requorum.evidence.leftovers import LeftoverRun
-from requorum.evidence.model import Survey
-from requorum.messages.phrases import format_count
-from requorum.shell.shellwords import quote
+from requorum.base.messages.phrases import format_count
+from requorum.base.shell.shellwords import quote
+from requorum.survey.evidence.leftovers import LeftoverRun
+from requorum.survey.evidence.model import Survey
 from requorum.verdict.explain.text import loss_text
 from requorum.verdict.model import Finding, RolledBackWrites, Source
 

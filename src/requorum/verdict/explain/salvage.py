@@ -3,10 +3,10 @@
 import re
 from collections.abc import Iterator, Sequence
 
-from requorum.evidence import source_ids
-from requorum.evidence.salvage import SalvageSummary
-from requorum.messages.phrases import format_count
-from requorum.messages.reasons import Reason
+from requorum.base.messages.phrases import format_count
+from requorum.base.messages.reasons import Reason
+from requorum.survey.evidence import source_ids
+from requorum.survey.evidence.salvage import SalvageSummary
 
 _MAX_LISTED = 20
 KEY_LIST = re.compile(r"(\d keys? may be [a-z, ]+: |; they may have changed ).*", re.DOTALL)

@@ -4,8 +4,8 @@ import datetime
 from dataclasses import dataclass, replace
 from typing import Literal
 
-from requorum.evidence.model import Survey
-from requorum.messages.phrases import format_duration, join_names
+from requorum.base.messages.phrases import format_duration, join_names
+from requorum.survey.evidence.model import Survey
 from requorum.verdict import model
 from requorum.verdict.explain import rolled_back
 from requorum.verdict.explain.text import describe_source, loss_text

@@ -2,7 +2,7 @@
 
 from collections.abc import Sequence
 
-from requorum.evidence import revision_bumps
+from requorum.survey.evidence import revision_bumps
 from requorum.verdict import model
 from requorum.verdict.cluster.wal_checks import format_needed
 from requorum.verdict.model import Loss, Origin, QuorumProof, Source, StartAsIs

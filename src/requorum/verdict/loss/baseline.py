@@ -14,10 +14,10 @@ deposed leader has, because they may have been acknowledged.
 
 from dataclasses import dataclass, replace
 
-from requorum.evidence import revision_bumps
-from requorum.evidence.bases import find_base
-from requorum.evidence.leftovers import LeftoverRun
-from requorum.evidence.model import (
+from requorum.survey.evidence import revision_bumps
+from requorum.survey.evidence.bases import find_base
+from requorum.survey.evidence.leftovers import LeftoverRun
+from requorum.survey.evidence.model import (
     DbEvidence,
     IndexRange,
     LogEvidence,
@@ -26,8 +26,8 @@ from requorum.evidence.model import (
     ReplayResult,
     Survey,
 )
-from requorum.evidence.ranges import IndexSet, count, minus, union, within
-from requorum.evidence.timelines import known_commit
+from requorum.survey.evidence.ranges import IndexSet, count, minus, union, within
+from requorum.survey.evidence.timelines import known_commit
 from requorum.verdict.cluster import force_new_cluster
 from requorum.verdict.cluster.identity import member_id
 from requorum.verdict.cluster.view import ClusterView

@@ -14,7 +14,8 @@ from bisect import bisect_left, bisect_right
 from collections.abc import Iterable, Mapping, Sequence
 from dataclasses import dataclass, replace
 
-from requorum.evidence.model import (
+from requorum.base.messages.phrases import format_count, join_names
+from requorum.survey.evidence.model import (
     NO_COMPARABLE_RECORDS,
     BaseFit,
     Fork,
@@ -24,7 +25,6 @@ from requorum.evidence.model import (
     ReplayResult,
     Survey,
 )
-from requorum.messages.phrases import format_count, join_names
 from requorum.verdict.model import Source, StartAsIs
 
 _Span = tuple[int, int]

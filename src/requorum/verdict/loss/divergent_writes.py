@@ -6,18 +6,18 @@ They can be on other timelines, in leftover directories, on disks of other clust
 from collections.abc import Collection, Sequence
 from dataclasses import dataclass, replace
 
-from requorum.evidence import revision_bumps
-from requorum.evidence.leftovers import LeftoverDir
-from requorum.evidence.majority import max_unique_writes, writes_after
-from requorum.evidence.model import Comparison, Fork, LogEvidence, MemberEvidence, Survey, WalCopy
-from requorum.evidence.timelines import (
+from requorum.base.messages.phrases import join_names
+from requorum.survey.evidence import revision_bumps
+from requorum.survey.evidence.leftovers import LeftoverDir
+from requorum.survey.evidence.majority import max_unique_writes, writes_after
+from requorum.survey.evidence.model import Comparison, Fork, LogEvidence, MemberEvidence, Survey, WalCopy
+from requorum.survey.evidence.timelines import (
     cluster_restore_revision,
     find_fork_point,
     is_on_timeline,
     max_writes_from,
     wals_overlap,
 )
-from requorum.messages.phrases import join_names
 from requorum.verdict.cluster.cluster_id import shares_members
 from requorum.verdict.cluster.force_new_cluster import find_forced_removals
 from requorum.verdict.cluster.view import ClusterView

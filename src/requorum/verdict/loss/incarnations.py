@@ -3,7 +3,7 @@
 Such a db may come from another incarnation of the cluster, for example from before a restore.
 """
 
-from requorum.evidence.model import MemberEvidence
+from requorum.survey.evidence.model import MemberEvidence
 from requorum.verdict.cluster.view import ClusterView
 from requorum.verdict.loss.baseline import LossBaseline
 

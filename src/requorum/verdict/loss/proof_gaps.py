@@ -8,10 +8,10 @@ if other evidence shows that a disk has lost data.
 from collections.abc import Sequence
 from typing import Literal
 
-from requorum.evidence.leftovers import CUT_OFF_LOG
-from requorum.evidence.model import Fork, MemberEvidence, ReplayResult, VoterSet
-from requorum.evidence.timelines import find_fork_point
-from requorum.messages.phrases import join_names
+from requorum.base.messages.phrases import join_names
+from requorum.survey.evidence.leftovers import CUT_OFF_LOG
+from requorum.survey.evidence.model import Fork, MemberEvidence, ReplayResult, VoterSet
+from requorum.survey.evidence.timelines import find_fork_point
 from requorum.verdict.cluster import force_new_cluster, shutdown_record
 from requorum.verdict.cluster.identity import member_id
 from requorum.verdict.cluster.view import ClusterView

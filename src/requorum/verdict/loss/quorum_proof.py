@@ -3,9 +3,9 @@
 from collections.abc import Sequence
 from dataclasses import replace
 
-from requorum.evidence.timelines import known_commit
-from requorum.evidence.wal_timeline import last_shared_index
-from requorum.messages.phrases import join_names
+from requorum.base.messages.phrases import join_names
+from requorum.survey.evidence.timelines import known_commit
+from requorum.survey.evidence.wal_timeline import last_shared_index
 from requorum.verdict.cluster.identity import member_id
 from requorum.verdict.cluster.view import ClusterView
 from requorum.verdict.cluster.wal_checks import read_quorum, was_read_to_end

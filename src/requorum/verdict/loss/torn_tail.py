@@ -7,9 +7,9 @@ entries are not reported as lost, and do not force a rebuild of a cluster that c
 
 from dataclasses import replace
 
-from requorum.evidence.model import LogEvidence, MemberEvidence, MergedWal, Survey, TermRange
-from requorum.evidence.ranges import count, within
-from requorum.evidence.timelines import known_commit
+from requorum.survey.evidence.model import LogEvidence, MemberEvidence, MergedWal, Survey, TermRange
+from requorum.survey.evidence.ranges import count, within
+from requorum.survey.evidence.timelines import known_commit
 from requorum.verdict.cluster.identity import member_id
 from requorum.verdict.cluster.view import ClusterView
 from requorum.verdict.cluster.wal_checks import has_unreadable_after, is_running, may_have_reached, read_quorum

@@ -3,10 +3,10 @@
 from collections.abc import Collection, Sequence
 from dataclasses import replace
 
-from requorum.evidence import backup_order, revision_bumps
-from requorum.evidence.backup_order import db_of
-from requorum.evidence.model import BaseFit, Comparison, SnapshotEvidence, SnapshotTimeline, Survey
-from requorum.messages.phrases import format_duration
+from requorum.base.messages.phrases import format_duration
+from requorum.survey.evidence import backup_order, revision_bumps
+from requorum.survey.evidence.backup_order import db_of
+from requorum.survey.evidence.model import BaseFit, Comparison, SnapshotEvidence, SnapshotTimeline, Survey
 from requorum.verdict.cluster.view import ClusterView
 from requorum.verdict.codes import Doubt, Reason
 from requorum.verdict.model import Source

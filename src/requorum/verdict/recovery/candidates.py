@@ -12,10 +12,10 @@ from collections.abc import Iterable
 from dataclasses import dataclass, replace
 from typing import Literal
 
-from requorum.evidence.bases import Base
-from requorum.evidence.model import MemberEvidence, ReplayResult, WalSlice
-from requorum.evidence.revision_bumps import MIN_BUMP
-from requorum.evidence.salvage import SalvageSummary
+from requorum.survey.evidence.bases import Base
+from requorum.survey.evidence.model import MemberEvidence, ReplayResult, WalSlice
+from requorum.survey.evidence.revision_bumps import MIN_BUMP
+from requorum.survey.evidence.salvage import SalvageSummary
 from requorum.verdict.codes import Doubt
 from requorum.verdict.model import BARE_DB, EMPTY_REVISION, MERGED_LOG, OWN_LOG, SNAPSHOT, Loss, Origin, Source
 

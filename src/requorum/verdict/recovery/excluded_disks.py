@@ -3,9 +3,9 @@
 from collections.abc import Sequence
 from dataclasses import replace
 
-from requorum.evidence import identity
-from requorum.evidence.backup_order import was_restored_since
-from requorum.evidence.model import DbEvidence, Survey
+from requorum.survey.evidence import identity
+from requorum.survey.evidence.backup_order import was_restored_since
+from requorum.survey.evidence.model import DbEvidence, Survey
 from requorum.verdict.codes import Doubt, Reason
 from requorum.verdict.recovery import members, ranking
 from requorum.verdict.recovery.candidates import Candidate

@@ -2,8 +2,8 @@
 
 from dataclasses import replace
 
-from requorum.evidence.bases import Base, is_damaged, list_bases
-from requorum.evidence.model import MemberEvidence, Survey
+from requorum.survey.evidence.bases import Base, is_damaged, list_bases
+from requorum.survey.evidence.model import MemberEvidence, Survey
 from requorum.verdict.cluster.view import ClusterView
 from requorum.verdict.cluster.wal_checks import original_of_cut_wal
 from requorum.verdict.codes import Doubt, Reason

@@ -3,14 +3,14 @@
 from collections.abc import Iterator, Sequence
 from dataclasses import replace
 
-from requorum.evidence import backup_order
-from requorum.evidence.bases import find_base, list_bases
-from requorum.evidence.leftovers import STRAY_WAL
-from requorum.evidence.model import BaseFit, MergedWal, Survey, WalCopy
-from requorum.evidence.ranges import count, within
-from requorum.evidence.source_ids import SINCE_RESTORE, WITH_WAL
-from requorum.evidence.timelines import is_restored_backup
-from requorum.evidence.wal_timeline import ends_at_archive
+from requorum.survey.evidence import backup_order
+from requorum.survey.evidence.bases import find_base, list_bases
+from requorum.survey.evidence.leftovers import STRAY_WAL
+from requorum.survey.evidence.model import BaseFit, MergedWal, Survey, WalCopy
+from requorum.survey.evidence.ranges import count, within
+from requorum.survey.evidence.source_ids import SINCE_RESTORE, WITH_WAL
+from requorum.survey.evidence.timelines import is_restored_backup
+from requorum.survey.evidence.wal_timeline import ends_at_archive
 from requorum.verdict.cluster.view import ClusterView
 from requorum.verdict.codes import DoubtCode, Reason
 from requorum.verdict.loss.baseline import LossBaseline, StoreState, compute_loss, entries_after

@@ -3,10 +3,10 @@
 from collections.abc import Sequence
 from dataclasses import replace
 
-from requorum.evidence import source_ids
-from requorum.evidence.bases import Base, Holder, list_damaged
-from requorum.evidence.model import DbEvidence, MemberEvidence, SalvagedDb, Survey, known
-from requorum.messages.phrases import format_count
+from requorum.base.messages.phrases import format_count
+from requorum.survey.evidence import source_ids
+from requorum.survey.evidence.bases import Base, Holder, list_damaged
+from requorum.survey.evidence.model import DbEvidence, MemberEvidence, SalvagedDb, Survey, known
 from requorum.verdict.cluster.origin import find_origin
 from requorum.verdict.cluster.view import ClusterView
 from requorum.verdict.codes import Reason

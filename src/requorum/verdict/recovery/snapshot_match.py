@@ -5,7 +5,7 @@ The count itself is the same for every source (see :func:`requorum.verdict.loss.
 
 from dataclasses import replace
 
-from requorum.evidence.model import NO_COMPARABLE_RECORDS, BaseFit, DbEvidence, SnapshotEvidence, Survey
+from requorum.survey.evidence.model import NO_COMPARABLE_RECORDS, BaseFit, DbEvidence, SnapshotEvidence, Survey
 from requorum.verdict.cluster.view import ClusterView
 from requorum.verdict.codes import Doubt, Reason
 from requorum.verdict.explain import rolled_back

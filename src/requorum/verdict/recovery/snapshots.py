@@ -2,11 +2,11 @@
 
 from dataclasses import dataclass, replace
 
-from requorum.evidence import identity, revision_bumps
-from requorum.evidence.bases import list_bases
-from requorum.evidence.model import BaseFit, DbEvidence, SnapshotEvidence, Survey
-from requorum.evidence.wal_timeline import list_timelines
-from requorum.messages.phrases import format_count
+from requorum.base.messages.phrases import format_count
+from requorum.survey.evidence import identity, revision_bumps
+from requorum.survey.evidence.bases import list_bases
+from requorum.survey.evidence.model import BaseFit, DbEvidence, SnapshotEvidence, Survey
+from requorum.survey.evidence.wal_timeline import list_timelines
 from requorum.verdict.cluster.view import ClusterView
 from requorum.verdict.codes import Doubt, Reason
 from requorum.verdict.explain import rolled_back

@@ -21,15 +21,10 @@ import itertools
 from collections.abc import Sequence
 from dataclasses import dataclass
 
-from requorum.evidence.codes import LogRefusalCode
-from requorum.evidence.model import (
-    MemberEvidence,
-    Survey,
-    Unknown,
-    VoterSet,
-)
-from requorum.evidence.timelines import highest_revision, known_commit
-from requorum.messages.phrases import join_names
+from requorum.base.messages.phrases import join_names
+from requorum.survey.evidence.codes import LogRefusalCode
+from requorum.survey.evidence.model import MemberEvidence, Survey, Unknown, VoterSet
+from requorum.survey.evidence.timelines import highest_revision, known_commit
 from requorum.verdict.cluster.identity import member_id
 from requorum.verdict.cluster.view import ClusterView
 from requorum.verdict.cluster.wal_checks import format_needed, has_unreadable_after, majority, may_have_reached

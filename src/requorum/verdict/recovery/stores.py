@@ -3,12 +3,19 @@
 from collections.abc import Iterator, Sequence
 from typing import Literal
 
-from requorum.evidence import source_ids
-from requorum.evidence.model import Survey, Unknown
-from requorum.evidence.stores import ArchivedWal, BackupElsewhere, MissedBackup, StoreProblem, archive_path, id_in
-from requorum.messages import rival_timelines, unsigned
-from requorum.messages.long_lists import abridged
-from requorum.shell import shellwords
+from requorum.base.messages import rival_timelines, unsigned
+from requorum.base.messages.long_lists import abridged
+from requorum.base.shell import shellwords
+from requorum.survey.evidence import source_ids
+from requorum.survey.evidence.model import Survey, Unknown
+from requorum.survey.evidence.stores import (
+    ArchivedWal,
+    BackupElsewhere,
+    MissedBackup,
+    StoreProblem,
+    archive_path,
+    id_in,
+)
 from requorum.verdict.codes import Reason
 from requorum.verdict.model import Finding, Source, Verdict
 from requorum.verdict.recovery.candidates import Candidate

@@ -3,9 +3,9 @@
 from collections.abc import Sequence
 from dataclasses import dataclass, replace
 
-from requorum.evidence.model import Survey
-from requorum.evidence.revision_bumps import may_include_bump
-from requorum.messages.phrases import format_count
+from requorum.base.messages.phrases import format_count
+from requorum.survey.evidence.model import Survey
+from requorum.survey.evidence.revision_bumps import may_include_bump
 from requorum.verdict.cluster.origin import find_origin
 from requorum.verdict.cluster.view import ClusterView
 from requorum.verdict.codes import Doubt, Reason, text_of

@@ -1,0 +1,1 @@
+"""What every package needs: errors, messages, shell words, stored JSON and the operator's input."""

@@ -1,0 +1,192 @@
+"""Expand shell words. Any part that only running the script would show becomes :data:`UNKNOWN`."""
+
+import fnmatch
+import re
+from collections.abc import Callable, Iterator
+from dataclasses import dataclass, field, replace
+from typing import Literal
+
+from requorum.base.shell.syntax import Block
+from requorum.base.shell.words import Opaque, end_of_group
+
+UNKNOWN = "\0"
+"""The placeholder for computed text. No real argument or variable can contain it."""
+_BREAK = "\x1f"
+"""The boundary between two fields."""
+_MAX_WORD = 1 << 16
+_NAME = re.compile(r"[A-Za-z_]\w*|[0-9@*#?$!-]")
+_PARAMETER = re.compile(r"(\w+|[@*#?$!-])(?:\[([@*0])\])?(?:(:?)([-=+?])(.*))?", re.DOTALL)
+_REMOVAL = re.compile(r"(\w+)(##?|%%?)((?:[\w*?./:=,-]|\[[!^]?[\w-]+\]){1,64})", re.ASCII)
+"""The removal of a prefix or suffix, with which scripts take a pod's ordinal from its name."""
+_MAX_CUT = 1024
+_PRESET = re.compile(
+    r"HOME|USER|LOGNAME|SHELL|LANG|E?UID|PPID|S?RANDOM|SECONDS|OLDPWD|OPTARG|REPLY|(OS|HOST|MACH)TYPE|BASH\w*"
+    r"|\w+_DIRECTORY|INVOCATION_ID|NOTIFY_SOCKET|JOURNAL_STREAM|[?$!-]"
+)
+"""The variables that systemd or the shell may set. Any other variable is unset unless the unit or script sets it."""
+
+
+@dataclass(slots=True, kw_only=True)
+class State:
+    """The state of a shell on one path through a script.
+
+    - ``arguments``: ``$0`` and the positional parameters
+    - ``user``: the user that a wrapper has switched to, if any
+    - ``succeeded``: whether the last command succeeded, or None if that is unknown
+    - ``output``: the text printed so far inside a command substitution, or None outside of one
+    - ``leaving``: the statement that makes the shell skip the following commands
+    - ``shadowed``: the values that the current function's local variables hide
+    """
+
+    variables: dict[str, tuple[str, ...]]
+    exported: frozenset[str]
+    directory: str
+    locations: dict[str, str] = field(default_factory=dict, compare=False)
+    functions: dict[str, Block] = field(default_factory=dict)
+    shadowed: dict[str, tuple[str, ...]] = field(default_factory=dict)
+    arguments: tuple[str, ...] = ("sh",)
+    file: str = ""
+    user: str = ""
+    exports_all: bool = False
+    succeeded: bool | None = True
+    output: str | None = None
+    leaving: Literal["", "return", "break"] = ""
+
+    def copy(self) -> "State":
+        """Return an independent copy."""
+        return replace(
+            self,
+            variables=dict(self.variables),
+            locations=dict(self.locations),
+            functions=dict(self.functions),
+            shadowed=dict(self.shadowed),
+        )
+
+    def assign(self, name: str, *values: str, export: bool = False) -> None:
+        """Set a variable, or an array if there are several values."""
+        if sum(map(len, values)) + len(values) > _MAX_WORD:
+            raise Opaque("the script builds a value that is too long")
+        self.variables[name], self.locations[name] = values, self.file
+        if export or self.exports_all:
+            self.exported |= {name}
+
+    @property
+    def environment(self) -> dict[str, str]:
+        """The variables that a program would inherit."""
+        return {name: values[0] for name, values in self.variables.items() if values and name in self.exported}
+
+
+@dataclass(frozen=True, slots=True)
+class Expander:
+    """The expansion of words in one state. ``substitute`` returns the output of a command substitution."""
+
+    state: State
+    substitute: Callable[[str, State], str]
+
+    def text(self, word: str) -> str:
+        """Expand a word without field splitting, as in an assignment."""
+        return "".join(text for text, _ in self._pieces(word)).replace(_BREAK, " ")
+
+    def fields(self, word: str) -> list[str]:
+        """Expand a word into zero or more arguments."""
+        fields: list[str | None] = [None]
+        for text, quoted in self._pieces(word):
+            parts = text.split(_BREAK) if quoted else self._split(text)
+            for number, part in enumerate(parts):
+                if number:
+                    fields.append(None)
+                if part or quoted:
+                    fields[-1] = (fields[-1] or "") + part
+        return [text for text in fields if text is not None]
+
+    def _split(self, text: str) -> list[str]:
+        separators = (self.state.variables.get("IFS") or (" \t\n",))[0]
+        if separators.strip():
+            raise Opaque("the script changes IFS")
+        return re.split(f"[{separators}{_BREAK}]", re.sub(r"[*?]|\{[^{}]*\}", UNKNOWN, text))
+
+    def _pieces(self, word: str, quoted: bool = False) -> Iterator[tuple[str, bool]]:
+        """Yield each expanded part of a word, and whether it is quoted."""
+        position = 0
+        while position < len(word):
+            char, end = word[position], position + 1
+            if char == "\\":
+                end += 1
+                escaped = word[position + 1 : end]
+                if escaped != "\n":
+                    yield char + escaped if quoted and escaped not in '$`"\\' else escaped, True
+            elif char in '"`' or (char == "'" and not quoted):
+                end = end_of_group(word, position)
+                inner = word[position + 1 : end - 1]
+                if char == "`":
+                    yield self.substitute(inner, self.state), quoted
+                else:
+                    yield from self._pieces(inner, True) if char == '"' and inner else [(inner, True)]
+            elif word.startswith(("$(", "${") if quoted else ("$(", "${", "$'"), position):
+                end = end_of_group(word, position + 1)
+                yield from self._group(word[position + 1], word[position + 2 : end - 1], quoted)
+            elif char == "$" and (name := _NAME.match(word, end)):
+                end = name.end()
+                yield from self._parameter(name[0], quoted)
+            else:
+                yield UNKNOWN if not quoted and (char == "{" or (char == "~" and not position)) else char, quoted
+            position = end
+
+    def _group(self, opener: str, inner: str, quoted: bool) -> Iterator[tuple[str, bool]]:
+        if opener == "{":
+            yield from self._parameter(inner, quoted)
+        elif opener == "'":
+            yield inner.replace("\\n", "\n").replace("\\t", "\t").replace("\\", UNKNOWN), True
+        else:
+            yield UNKNOWN if inner.startswith("(") else self.substitute(inner, self.state), quoted
+
+    def _parameter(self, expression: str, quoted: bool) -> Iterator[tuple[str, bool]]:
+        if cut := _REMOVAL.fullmatch(expression):
+            yield _without("".join(self._lookup(cut[1])[:1]), cut[2], cut[3]), quoted
+            return
+        match = _PARAMETER.fullmatch(expression)
+        if not match:
+            yield UNKNOWN, quoted
+            return
+        name, index, colon, operator, operand = match.groups()
+        values = self._lookup(name)
+        is_list = "@" in (name, index)
+        value = (_BREAK if is_list else " ").join(values if is_list or "*" in (name, index) else values[:1])
+        is_set = bool(value if colon else values)
+        if value and not value.strip(UNKNOWN):
+            yield UNKNOWN, quoted
+        elif operator == ("+" if is_set else "-"):
+            yield from [("", quoted), *self._pieces(operand, quoted)]
+        elif operator == "=" and not is_set:
+            self.state.assign(name, self.text(operand))
+            yield self.state.variables[name][0], quoted
+        elif operator == "?" and not is_set:
+            yield UNKNOWN, quoted
+        elif values or not is_list:
+            yield value, quoted
+
+    def _lookup(self, name: str) -> tuple[str, ...]:
+        state = self.state
+        if name in state.variables:
+            return state.variables[name]
+        if name.isdecimal() and len(name) < 4:
+            return state.arguments[int(name) : int(name) + 1]
+        if name == "HOSTNAME":
+            return (self.substitute("hostname", state),)
+        special = {
+            **dict.fromkeys("@*", state.arguments[1:]),
+            "#": (str(len(state.arguments) - 1),),
+            "PWD": (state.directory,),
+            "BASH_SOURCE": (state.file,),
+        }
+        return special.get(name, (UNKNOWN,) if _PRESET.fullmatch(name) else ())
+
+
+def _without(value: str, operator: str, pattern: str) -> str:
+    """Apply ``#``, ``##``, ``%`` or ``%%`` to a value."""
+    if UNKNOWN in value or len(value) > _MAX_CUT:
+        return UNKNOWN
+    splits = [(value[:position], value[position:]) for position in range(len(value) + 1)]
+    pairs = splits if operator[0] == "#" else [(end, start) for start, end in splits]
+    rests = [rest for part, rest in pairs if fnmatch.fnmatchcase(part, pattern.replace("[^", "[!"))]
+    return (min if len(operator) == 2 else max)(rests, key=len, default=value)

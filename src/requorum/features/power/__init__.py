@@ -1,0 +1,1 @@
+"""Shut a cluster down in order, and start it again."""

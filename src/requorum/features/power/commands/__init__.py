@@ -1,0 +1,1 @@
+"""The workflows of ``requorum shutdown`` and ``requorum startup``."""

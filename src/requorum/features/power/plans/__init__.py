@@ -1,0 +1,1 @@
+"""Plan a shutdown or a startup, without I/O."""

@@ -1,1 +1,0 @@
-"""Access Kubernetes through kubectl, and decode Kubernetes objects stored in etcd."""

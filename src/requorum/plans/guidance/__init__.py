@@ -1,0 +1,1 @@
+"""Choose the next action after a verdict. Start reading at ``next_step``."""

@@ -1,1 +1,0 @@
-"""Verify a running cluster's health, revisions, hashes and alarms, and check its readiness for a recovery."""

@@ -1,0 +1,1 @@
+"""Access Kubernetes through kubectl, and judge its objects after a recovery."""

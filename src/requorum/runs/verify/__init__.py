@@ -1,0 +1,1 @@
+"""Verify a running cluster's access, revisions, hashes and alarms."""
