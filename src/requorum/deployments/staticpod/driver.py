@@ -404,7 +404,8 @@ def failure_reason(host: Connection, deployment: StaticPodDeployment, directorie
             return ending.explain()
     if running or age < POD_START_SECONDS:
         return ""
-    return host.call(pod_logs.read_kubelet_error, kubelet.UNIT, deployment.pod, age)
+    error, _ = host.call(pod_logs.read_kubelet_error, kubelet.UNIT, deployment.pod, age)
+    return error
 
 
 def read_ending(host: Connection, deployment: StaticPodDeployment, running: bool) -> Ending:
