@@ -14,6 +14,7 @@ from hypothesis import HealthCheck, settings
 from lab.tools import etcds
 from requorum.features.rehearsal import cluster
 from requorum.features.rehearsal.gateway import Gateway
+from tests import unprivileged
 from tests.fixtures import store
 from tests.suites.plugin import default_etcd
 
@@ -100,3 +101,14 @@ def run_alone(etcd_dir: Path) -> Callable[[Path, Path], AbstractContextManager[G
 def _copy(source: Path, target: Path) -> None:
     """Make a sparse copy, because most of a 64 MB WAL segment is zeros."""
     subprocess.run(["cp", "-a", "--sparse=always", source, target], check=True, timeout=60)
+
+
+@pytest.fixture(scope="module", autouse=True)
+def sudo_stand_in(request: pytest.FixtureRequest, tmp_path_factory: pytest.TempPathFactory) -> Iterator[None]:
+    """Put a ``sudo`` that grants nothing first on the PATH: the shell fallback calls it unless the tests run as root."""
+    with pytest.MonkeyPatch.context() as patch:
+        if not request.node.nodeid.startswith("tests/lab/"):
+            directory = tmp_path_factory.mktemp("bin")
+            unprivileged.write_sudo(directory)
+            patch.setenv("PATH", str(directory), prepend=os.pathsep)
+        yield

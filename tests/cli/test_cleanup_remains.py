@@ -9,7 +9,7 @@ import pytest
 from requorum.operations.cleanup import clean_up
 from requorum.operations.hosts import HostSelection
 from requorum.operations.operator import Operator
-from tests.unit.refusals import refuses
+from tests.helpers.refusals import refuses
 
 from . import clusters, history
 

@@ -8,8 +8,8 @@ import urllib.request
 import pytest
 
 from lab.tools import etcds
-from tests.backup import recovery_site
 from tests.cli.process import finding_codes, wait_until
+from tests.features.backups import recovery_site
 
 pytestmark = pytest.mark.etcd
 sites = recovery_site.sites

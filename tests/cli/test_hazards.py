@@ -6,7 +6,7 @@ import urllib.request
 
 import pytest
 
-from tests.backup.creating import finish, running
+from tests.features.backups.creating import finish, running
 
 FLEET = "--fleet=fleet.yaml"
 COMMANDS = {

@@ -6,8 +6,8 @@ from dataclasses import replace
 import pytest
 
 from requorum.operations import cleanup_remains, hosts
-from tests.unit.clusters import UNKNOWN
-from tests.unit.refusals import refuses
+from tests.helpers.clusters import UNKNOWN
+from tests.helpers.refusals import refuses
 
 from .slow_hosts import SlowHosts
 from .test_cleanup_remains import RUN, run_dir

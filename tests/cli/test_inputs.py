@@ -15,8 +15,8 @@ from requorum.features.rehearsal import damage
 from requorum.operations.hosts import HostSelection, open_cluster
 from requorum.operations.survey import survey_hosts
 from requorum.survey.datafiles.files import files_of
-from tests.backup import recovery_site
-from tests.backup.recovery_site import Site, new_key
+from tests.features.backups import recovery_site
+from tests.features.backups.recovery_site import Site, new_key
 
 from . import clusters, history
 from .process import Requorum, warning_codes

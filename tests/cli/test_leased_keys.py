@@ -12,7 +12,7 @@ from requorum.features.rehearsal.gateway import Gateway, b64
 from requorum.hosts.rpc import codec, validation
 from requorum.survey.readers import leased_keys
 from requorum.survey.readers.source_state import State
-from tests.backup import test_archive
+from tests.features.backups import test_archive
 
 from . import history, secured, test_restore
 from .process import warning_codes

@@ -14,7 +14,7 @@ from requorum.features.power.plans.shutdown import SNAPSHOTS_KEPT
 from requorum.features.power.steps.back_up import NAME
 from requorum.features.rehearsal import cluster
 from requorum.survey.evidence.model import SHUTDOWN
-from tests.contract.test_kubernetes_api import NAMES, STRIP, register
+from tests.features.power.test_kubernetes_api import NAMES, STRIP, register
 
 pytestmark = pytest.mark.slow
 

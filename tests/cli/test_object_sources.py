@@ -13,8 +13,8 @@ from requorum.features.rehearsal import cluster as members
 from requorum.features.rehearsal.gateway import b64
 from requorum.hosts.connection import LocalConnection
 from requorum.survey.datafiles.files import DataFiles
-from tests.history.test_commands import codes, titles
-from tests.salvage.test_fill import destroy, items
+from tests.features.objects.test_commands import codes, titles
+from tests.features.salvage.test_fill import destroy, items
 
 from . import clusters
 

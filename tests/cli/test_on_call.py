@@ -15,7 +15,7 @@ from lab.programs import run
 from requorum.base.runtime.polling import attempts
 from requorum.features.rehearsal import cluster
 from requorum.features.rehearsal.gateway import Gateway
-from tests.fleet.recovery_site import lost_writes
+from tests.features.fleet.recovery_site import lost_writes
 from tests.limits import scaled_timeout
 
 from . import clusters

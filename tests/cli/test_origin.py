@@ -12,7 +12,7 @@ from requorum.etcd.mvcc import dbfile
 from requorum.etcd.wal import first_start
 from requorum.features.rehearsal.gateway import b64
 from requorum.verdict.decide import decide
-from tests.unit import evidence
+from tests.helpers import evidence
 
 from .clusters import db_revision
 from .process import wait_until

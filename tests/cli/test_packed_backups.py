@@ -27,7 +27,7 @@ from requorum.survey.evidence.codes import NOT_UNPACKED_CODES
 from requorum.survey.readers import data_dir, wal
 from requorum.survey.snapshots.candidates import BackupReader
 from requorum.verdict.checks import packing
-from tests.contract.test_hosts import open_local_session
+from tests.hosts.test_hosts import open_local_session
 
 pytestmark = pytest.mark.root  # to install the programs
 

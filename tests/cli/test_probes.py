@@ -16,8 +16,8 @@ from requorum.hosts.system import net
 from requorum.operations.credentials import EtcdAuth, resolve
 from requorum.survey.member import health, shell_fallback
 from requorum.survey.member.endpoint import Denied
-from tests.contract.test_agent import Agent
-from tests.contract.test_hosts import open_local_session
+from tests.hosts.test_agent import Agent
+from tests.hosts.test_hosts import open_local_session
 
 from .secured import MARK, PASSWORD, Secured
 from .test_authentication import VERSIONS, make

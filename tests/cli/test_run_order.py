@@ -7,7 +7,7 @@ from dataclasses import replace
 import pytest
 
 from requorum.runs.history import run_order
-from tests.unit.test_plan_regressions import REBUILD
+from tests.plans.test_plan_regressions import REBUILD
 
 from . import clusters, history
 

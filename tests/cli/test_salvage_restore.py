@@ -5,7 +5,7 @@ import shutil
 import pytest
 
 from requorum.base.errors import NoSource
-from tests.salvage.test_fill import destroy, items
+from tests.features.salvage.test_fill import destroy, items
 
 from . import clusters
 

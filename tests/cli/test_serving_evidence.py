@@ -6,7 +6,7 @@ import subprocess
 import pytest
 
 from requorum.features.rehearsal import cluster
-from tests.backup import recovery_site
+from tests.features.backups import recovery_site
 
 from .process import finding_codes, wait_until
 from .terminal import dialogue

@@ -10,9 +10,9 @@ from random import Random
 
 import pytest
 
-from tests.backup import recovery_site
-from tests.backup.recovery_site import new_key
 from tests.cli.process import scaled_timeout, wait_until
+from tests.features.backups import recovery_site
+from tests.features.backups.recovery_site import new_key
 
 sites = recovery_site.sites
 SIGNALS = (signal.SIGINT, signal.SIGTERM, signal.SIGHUP)

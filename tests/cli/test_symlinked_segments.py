@@ -5,7 +5,7 @@ import pytest
 from requorum.hosts.shell.connection import Shell
 from requorum.survey.evidence.model import LogEvidence, Unknown
 from requorum.survey.member import shell_fallback
-from tests.contract.test_hosts import open_local_session
+from tests.hosts.test_hosts import open_local_session
 
 from .clusters import Cluster
 

@@ -22,12 +22,12 @@ from requorum.verdict.decide import decide
 from requorum.verdict.explain.summary import summarize
 from requorum.verdict.model import Finding
 from tests.fixtures import archive, store
+from tests.helpers import evidence
+from tests.helpers.clusters import action_for
 from tests.property.lives.evidence import survey_of
 from tests.property.lives.history import generate_cluster
 from tests.property.lives.scenarios import generate_scenario
-from tests.unit import evidence
-from tests.unit.clusters import action_for
-from tests.unit.test_leftovers import UNFINISHED_RUN, with_leftovers
+from tests.verdict.test_leftovers import UNFINISHED_RUN, with_leftovers
 
 ROWS = 23
 """The shell prompt takes the last row."""

@@ -26,9 +26,9 @@ from requorum.features.rehearsal import cluster, scenarios
 from requorum.operations import hosts
 from requorum.operations.survey import survey_hosts
 from requorum.verdict.decide import decide
-from tests.backup import archiving
-from tests.backup.archiving import Archived
 from tests.damage.tally import Tally
+from tests.features.backups import archiving
+from tests.features.backups.archiving import Archived
 
 CASES_PER_CLUSTER = 25
 DISKS = ("none", "none", "none", "reverted", "one reverted", "one WAL", "one WAL and one reverted")

@@ -48,14 +48,14 @@ from tests.damage.sequences.draw import COMMANDS, FailureTarget, possible_steps
 from tests.damage.sequences.labs import SequenceLab
 from tests.damage.sequences.report import Sequences
 from tests.damage.tally import Tally
+from tests.features.salvage.campaign import stores
+from tests.features.salvage.campaign.trial import Salvages, run_store
 from tests.field import cases as field_cases
 from tests.field import platforms
 from tests.field.events import ATTEMPTS, LOST_HOSTS
 from tests.field.outage import CHART_KINDS, INTACT, KINDS, PROJECT_KINDS
 from tests.field.report import FieldReport
 from tests.field.worker import run_cases, unclaimed
-from tests.salvage.campaign import stores
-from tests.salvage.campaign.trial import Salvages, run_store
 
 CASES_PER_CLUSTER = 40
 CASES_PER_LARGE_CLUSTER = 8

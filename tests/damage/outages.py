@@ -26,11 +26,11 @@ from requorum.base import errors
 from requorum.features.rehearsal import cluster as members
 from requorum.features.rehearsal import damage
 from requorum.features.rehearsal.gateway import Gateway
-from tests.backup.recovery_site import Site, new_key
 from tests.cli import clusters
 from tests.cli.process import Requorum, wait_until
 from tests.damage import restores
 from tests.damage.tally import Tally
+from tests.features.backups.recovery_site import Site, new_key
 
 MAX_COMMANDS = 14
 DAMAGE = {

@@ -2,7 +2,7 @@
 
 import pytest
 
-from tests.backup.creating import warning_codes
+from tests.features.backups.creating import warning_codes
 
 pytestmark = [pytest.mark.etcd, pytest.mark.timeout(1800)]
 

@@ -16,9 +16,9 @@ from lab.machines import certificates, network, rootfs
 from lab.options import subnet_prefix
 from lab.servers import minio
 from lab.setups import ups
-from tests.backup.recovery_site import new_key
-from tests.backup.signing import new_signer
 from tests.cli.secured import MARK
+from tests.features.backups.recovery_site import new_key
+from tests.features.backups.signing import new_signer
 
 from . import disk_damage
 from .test_authentication import enable_auth

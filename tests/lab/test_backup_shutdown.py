@@ -2,7 +2,7 @@
 
 import pytest
 
-from tests.backup import stored
+from tests.features.backups import stored
 
 from .test_backup_schedule import configure
 from .test_shutdown import WARNED, run_confirmed

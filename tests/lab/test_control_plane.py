@@ -12,8 +12,8 @@ from lab.setups import workloads
 from requorum.base.serialization.decoding import build
 from requorum.deployments.controlplane import manual_commands
 from requorum.survey.evidence.model import Service
-from tests.backup.recovery_site import new_key
 from tests.cli.process import warning_codes
+from tests.features.backups.recovery_site import new_key
 
 from .world import World
 

@@ -5,8 +5,8 @@ import json
 import pytest
 from ruamel.yaml import YAML
 
+from tests.features.objects.test_commands import awkward_strings
 from tests.fixtures import kubernetes
-from tests.history.test_commands import awkward_strings
 
 pytestmark = [pytest.mark.etcd, pytest.mark.timeout(1200)]
 

@@ -17,7 +17,7 @@ from requorum.features.fleet.engine import Task
 from requorum.features.fleet.jobs import manifests
 from requorum.features.fleet.jobs.protocol import EXIT_NO_RETRY, EXIT_RETRY
 from requorum.features.fleet.reports import Approval
-from tests.backup.signing import new_signer
+from tests.features.backups.signing import new_signer
 
 from . import disk_damage
 from .fleet_jobs import JobFleet

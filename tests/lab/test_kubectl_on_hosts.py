@@ -7,7 +7,7 @@ import pytest
 from requorum.features.power import nodes
 from requorum.hosts.connection import Connections
 from requorum.runs.kubernetes.kubectl import ADMIN_KUBECONFIG, candidates
-from tests.contract.test_kubernetes_api import register, server
+from tests.features.power.test_kubernetes_api import register, server
 
 from .test_many_logins import behind_bastion
 from .test_ssh_and_sudo import NO_PYTHON, host

@@ -11,8 +11,8 @@ import yaml
 
 from lab.programs import run
 from lab.setups import kubeadm, kubespray
-from tests.backup.recovery_site import new_key
 from tests.cli.process import warning_codes
+from tests.features.backups.recovery_site import new_key
 
 from .test_backup_schedule import TIMER, install_unless_copied, problems, s3_store, schedule, verified
 from .test_backup_verify import CONFIG, encrypt_secrets

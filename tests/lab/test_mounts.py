@@ -7,8 +7,8 @@ import pyrage
 import pytest
 
 from tests import suggested
-from tests.backup import stored
 from tests.cli.process import finding_codes, warning_codes
+from tests.features.backups import stored
 
 from .host_faults import DATA, DECLARE, DISK, UNIT, boot_without_disk, follow_on_call
 from .test_backup_schedule import configure

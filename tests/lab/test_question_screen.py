@@ -5,8 +5,8 @@ import sys
 import pytest
 
 from lab.machines import network
-from tests.backup.recovery_site import new_key
 from tests.cli.terminal import Terminal
+from tests.features.backups.recovery_site import new_key
 
 from . import disk_damage
 

@@ -21,7 +21,7 @@ from lab.setups.releases import Release
 from lab.setups.workloads import SCRIPTED_IMAGE
 from requorum import __version__
 from requorum.features.rehearsal.wreck import fingerprint
-from tests.backup.signing import new_signer
+from tests.features.backups.signing import new_signer
 
 from .test_backup_schedule import archive_settings, s3_store, verified, wait_for_shipment
 from .test_packages import build

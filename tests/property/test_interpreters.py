@@ -8,7 +8,7 @@ from requorum.etcd.replay import changes, requests, simulate
 from requorum.etcd.replay.partial import PartialStore
 from requorum.etcd.wal import writing
 from requorum.features.salvage.repair.replaying import encoded
-from tests.contract.differential import Client
+from tests.etcd.differential import Client
 
 RAFT_FIELDS = {"Put": 4, "DeleteRange": 5, "Txn": 6, "Compaction": 7, "Grant": 8, "Revoke": 9}
 OP_FIELDS = {"Range": 1, "Put": 2, "DeleteRange": 3, "Txn": 4}

@@ -11,7 +11,7 @@ from requorum.etcd.messages import Entry
 from requorum.etcd.replay import requests, simulate
 from requorum.etcd.wal import scan, writing
 from requorum.survey.datafiles import native
-from tests.contract.differential import Client
+from tests.etcd.differential import Client
 from tests.property.test_interpreters import encode, message
 
 SEED = int(os.environ.get("REQUORUM_SEED", "0"))

@@ -15,7 +15,7 @@ from requorum.etcd.protowire import bytes_field
 from requorum.etcd.replay import alignment, overlap
 from requorum.etcd.replay.alignment import CONCLUSIVE_MATCHES
 from requorum.etcd.replay.simulate import Store
-from tests.unit.test_simulate import DELETE, EQUAL, PUT, TXN, Op, condition, delete, log, put, txn
+from tests.etcd.test_simulate import DELETE, EQUAL, PUT, TXN, Op, condition, delete, log, put, txn
 
 RANDOMS = st.randoms(use_true_random=True)
 

@@ -11,7 +11,7 @@ from requorum.survey.evidence.model import BaseFit, Reapplied, SalvagedDb
 from requorum.survey.evidence.salvage import SalvageSummary
 from requorum.verdict.decide import decide
 from requorum.verdict.recovery import ranking
-from tests.unit import evidence
+from tests.helpers import evidence
 
 from .lives.backups import generate_backed_up
 from .lives.evidence import survey_of

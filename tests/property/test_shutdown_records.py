@@ -13,7 +13,7 @@ from requorum.operations.health import trends
 from requorum.survey.evidence.shutdown_record import RecordedDisk, ShutdownRecord
 from requorum.verdict.cluster import shutdown_record
 from requorum.verdict.decide import decide
-from tests.unit import evidence
+from tests.helpers import evidence
 
 ANY = st.none() | st.booleans() | st.integers() | st.floats() | st.text() | st.lists(st.integers(), max_size=2)
 DURATIONS = st.from_regex(r"([0-9.]{1,4}(9{400})?[hmsµn]{0,2}){1,3}", fullmatch=True)

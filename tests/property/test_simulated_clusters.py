@@ -30,11 +30,11 @@ SHARES = 8
 CROSS_CHECKS = {"start-cross-check-failed", "rebuild-cross-check-failed"}
 """The rules that match only if one of the two loss computations has a bug. Unit tests cover them directly."""
 STORE_RULES = {"stored-backup-conflicts"}
-"""The simulation has no stores. tests/backup covers these rules on real etcd."""
+"""The simulation has no stores. tests/features/backups covers these rules on real etcd."""
 MOUNT_RULES = {"volume-not-mounted"}
-"""The simulator has no hosts. tests/unit/test_mount_findings.py reaches this rule."""
+"""The simulator has no hosts. tests/verdict/test_mount_findings.py reaches this rule."""
 PAGE_RULES = {"db-not-salvaged", "salvage-incomplete", "live-db-damaged"}
-"""The simulation has no pages. tests/salvage and tests/backup cover these rules on real etcd."""
+"""The simulation has no pages. tests/features/salvage and tests/features/backups cover these rules on real etcd."""
 
 
 def judge(life, name):

@@ -15,7 +15,7 @@ from requorum.features.backups.timelines import points
 from requorum.features.objects import times
 from requorum.features.objects.catalog import Catalog
 from requorum.features.objects.history.model import History
-from tests.backup import stored
+from tests.features.backups import stored
 
 START, SECONDS = 1_700_000_000, 600
 

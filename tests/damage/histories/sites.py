@@ -10,9 +10,9 @@ import socket
 
 from requorum.features.rehearsal import cluster
 from tests import suggested
-from tests.backup.archiving import Archived
 from tests.damage.histories.machines import DONE, DONE_OR_FAILED, Finding
 from tests.damage.histories.steps import OTHER_CLUSTER, History, error_code
+from tests.features.backups.archiving import Archived
 
 UNDECIDED = "timelines-undecided"
 OVER_ANOTHER = "--from-other-cluster"

@@ -23,10 +23,10 @@ from datetime import datetime
 from requorum.base.runtime import polling
 from requorum.features.rehearsal import cluster
 from requorum.features.rehearsal.gateway import Gateway, b64
-from tests.backup.archiving import Archived
-from tests.backup.recovery_site import namespace, new_key
 from tests.cli.process import finding_codes
 from tests.damage.histories.machines import DONE_OR_FAILED, Finding, Machines
+from tests.features.backups.archiving import Archived
+from tests.features.backups.recovery_site import namespace, new_key
 from tests.field.operator import printed_commands
 from tests.limits import scaled_timeout
 

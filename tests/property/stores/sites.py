@@ -7,7 +7,7 @@ import pytest
 
 from requorum.features.backups.timelines import recording
 from requorum.features.backups.timelines.history import read_history
-from tests.backup import stored
+from tests.features.backups import stored
 
 from .world import Cluster, World, recent
 

@@ -15,7 +15,7 @@ from requorum.features.backups.timelines.records import Fork, Record
 from requorum.inventory.backups import Retention
 from requorum.reports.backup_manifest import format_time
 from requorum.survey.evidence.cluster_identity import ClusterIdentity
-from tests.backup import stored
+from tests.features.backups import stored
 
 from .memory import MemoryStore
 

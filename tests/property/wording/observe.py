@@ -20,10 +20,10 @@ from requorum.plans.regressions import find_regressions
 from requorum.survey.evidence.model import Comparison, LogEvidence, Unknown
 from requorum.verdict.decide import decide
 from tests.cli import in_process
+from tests.helpers import scripts
+from tests.helpers.verdict_examples import EXAMPLES
 from tests.property.lives.evidence import survey_of
 from tests.property.lives.history import generate_cluster
-from tests.unit import scripts
-from tests.unit.verdict_examples import EXAMPLES
 
 SEEDS = 150
 ONE_STOPPED = """

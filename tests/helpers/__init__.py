@@ -1,0 +1,1 @@
+"""The evidence, clusters and hosts that the tests of several packages build."""

@@ -1,0 +1,1 @@
+"""Tests of the project as a whole: its manual, its tools and the rules for all its source."""
