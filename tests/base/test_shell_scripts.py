@@ -14,7 +14,7 @@ from requorum.hosts.shell.connection import SHELL_FALLBACKS
 from requorum.hosts.system import processes
 from tests.helpers.stand_in_host import StandInHost
 
-ROOT = Path(shell_scripts.__file__).parents[1]
+ROOT = Path(shell_scripts.__file__).parents[2]
 SCRIPTS = {str(path.relative_to(ROOT)) for path in ROOT.rglob("*.sh")}
 
 

@@ -110,8 +110,7 @@ def test_mypy_rejects_a_code_that_the_table_lacks(tmp_path):
         "good: list[Code] = ['known', '']\n"
         "bad: Code = 'unknown'\n"
     )
-    (tmp_path / "requorum").mkdir()
-    (tmp_path / "requorum/base/messages").mkdir()
+    (tmp_path / "requorum/base/messages").mkdir(parents=True)
     shutil.copy(root / "src/requorum/base/messages/code_tables.py", tmp_path / "requorum/base/messages")
     (tmp_path / "mypy.ini").write_text(f"[mypy]\nplugins = {root}/release/mypy_plugin.py\n")
     argv = [sys.executable, "-m", "mypy", "-c", program]

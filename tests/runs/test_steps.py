@@ -32,9 +32,7 @@ OUTLINES = {
 
 def test_each_step_kind_has_one_complete_type_in_its_own_module() -> None:
     assert set(registry.TYPES) == KINDS
-    directory = Path(registry.__file__).parents[1] / "steps"
-    files = {path.stem for path in directory.rglob("*.py")} - {"__init__"}
-    assert len(files) == len(KINDS)
+    assert len({step_type.do.__module__ for step_type in registry.TYPES.values()}) == len(KINDS)
     for kind, step_type in registry.TYPES.items():
         assert step_type.kind == kind
         assert step_type.description
