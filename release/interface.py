@@ -3,10 +3,12 @@
 Run ``./dev run python -m release.interface`` to record the current interface as released. Entries are never removed.
 """
 
+import contextlib
 import dataclasses
 import inspect
 import json
 import pkgutil
+import re
 import typing
 from collections.abc import Iterator
 from pathlib import Path
@@ -14,13 +16,11 @@ from typing import Any, TypedDict
 
 import click
 
-from requorum import operations, reports
 from requorum.cli import registry
 from requorum.cli.registry import cli
 
 RELEASED = Path(__file__).with_name("interface.json")
-_MODULES = ("requorum.cli.main", "requorum.errors", "requorum.inventory.ansible")
-"""The public modules outside the ``operations`` and ``reports`` packages."""
+MANUAL = Path(__file__).parents[1] / "docs/reference/python-api.md"
 
 
 class Contract(TypedDict):
@@ -47,7 +47,7 @@ def released() -> Interface:
 def current_interface(known: Interface) -> Interface:
     """Return the current public interface, including each Python name in ``known`` that can still be imported."""
     interface = {context.command_path: _command_contract(context) for context in contexts()}
-    for name in {*_public_names(), *(name for name in known if ":" in name)}:
+    for name in {*public_names(known), *(name for name in known if ":" in name)}:
         try:
             value = pkgutil.resolve_name(name)
         except (ImportError, AttributeError):
@@ -131,22 +131,16 @@ def _parameters(function: Any) -> list[inspect.Parameter]:
     return [param for param in parameters if param.kind not in (param.VAR_POSITIONAL, param.VAR_KEYWORD)]
 
 
-def _public_names() -> Iterator[str]:
-    """Yield the functions and classes that an ``__all__`` declares, and every type that a report contains."""
-    modules = [
-        module.name
-        for package in (operations, reports)
-        for module in pkgutil.walk_packages(package.__path__, f"{package.__name__}.")
-    ]
+def public_names(known: Interface) -> Iterator[str]:
+    """Yield the documented entry points, and each type in their results that ``known`` lacks under any path."""
+    table = MANUAL.read_text().partition("## Entry points")[2]
     contained: set[type] = set()
-    for path in (*_MODULES, *modules):
-        module = pkgutil.resolve_name(path)
-        for name in getattr(module, "__all__", ()):
-            value = getattr(module, name)
-            if inspect.isclass(value) or inspect.isfunction(value):
-                yield f"{path}:{name}"
-                if path.startswith(reports.__name__):
-                    _collect_types(value, contained)
+    for module, name in re.findall(r"`((?:operations|features)\.[\w.]+)\.(\w+)`", table):
+        yield f"requorum.{module}:{name}"
+        _collect_types(typing.get_type_hints(pkgutil.resolve_name(f"requorum.{module}:{name}"))["return"], contained)
+    for name in (name for name in known if ":" in name):
+        with contextlib.suppress(ImportError, AttributeError, TypeError):
+            contained.discard(pkgutil.resolve_name(name))
     yield from (f"{kind.__module__}:{kind.__name__}" for kind in contained)
 
 

@@ -1,10 +1,13 @@
 """Programs written against an earlier release keep working."""
 
+import importlib
+import inspect
+import pkgutil
+
 import click
 import pytest
 
 from release import interface
-from requorum.operations import plan
 
 CONTEXTS = {context.command_path: context for context in interface.contexts()}
 
@@ -83,12 +86,13 @@ def test_a_bad_value_names_its_variable(monkeypatch):
     assert "REQUORUM_SURVEY_OUTPUT" in caught.value.format_message()
 
 
-def test_a_new_name_is_public_only_if_it_is_declared(monkeypatch):
-    def added():
-        pass
-
-    added.__module__ = plan.__name__
-    monkeypatch.setattr(plan, "added", added, raising=False)
-    assert "requorum.operations.plan:added" not in interface.current_interface({})
-    monkeypatch.setattr(plan, "__all__", [*plan.__all__, "added"])
-    assert "requorum.operations.plan:added" in interface.current_interface({})
+def test_every_declared_name_is_an_entry_point_or_in_a_result_or_was_released():
+    """An ``__all__`` tells a caller that a name is public, so none may be added to one by accident."""
+    public = {
+        id(pkgutil.resolve_name(name)) for name in interface.current_interface(interface.released()) if ":" in name
+    }
+    packages = [importlib.import_module(f"requorum.{name}") for name in ("operations", "reports", "features")]
+    paths = [it.name for package in packages for it in pkgutil.walk_packages(package.__path__, f"{package.__name__}.")]
+    modules = [importlib.import_module(path) for path in paths if not path.endswith("interface")]
+    declared = [getattr(module, name) for module in modules for name in getattr(module, "__all__", ())]
+    assert [it for it in declared if (inspect.isclass(it) or inspect.isfunction(it)) and id(it) not in public] == []

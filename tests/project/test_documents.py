@@ -150,7 +150,7 @@ def test_every_command_has_a_declared_entry_point_or_is_listed_without_one():
     table, _, rest = read("docs/reference/python-api.md").partition("## Entry points")[2].rpartition("|\n")
     rows = [re.findall(r"`([^`]+)`", line) for line in table.splitlines() if line.startswith("| `")]
     for function in (function for row in rows for function in row[1:]):
-        module, _, name = f"requorum.operations.{function}".rpartition(".")
+        module, _, name = f"requorum.{function}".rpartition(".")
         assert name in importlib.import_module(module).__all__
     without = re.findall(r"`([^`]+)`", rest.partition("##")[0])
     commands = {name for group in COMMANDS.values() for name in group if name.split()[0] not in without}

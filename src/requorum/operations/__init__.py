@@ -1,6 +1,6 @@
 """The public Python API. Each command is a function that takes plain values and returns a report.
 
-A name is public if its module lists it in ``__all__``. Names that earlier releases offered keep working too.
+docs/reference/python-api.md lists the entry points. Those of the features are in :mod:`requorum.features`.
 
 These parameters mean the same in every module:
 
