@@ -82,7 +82,7 @@ def damage_entry(data_dir: Path, number: int) -> None:
 def is_altered(*dirs: Path, snapshots: tuple[Path, ...] = ()) -> bool:
     """Return whether a survey finds an altered record in a member's db."""
     dbs = [member.sound_db for member in gather.survey_dirs(dirs, in_full=True, snapshots=snapshots).members]
-    return any(db and db.alignment and db.alignment.kind == "altered" for db in dbs)
+    return any(db and db.known_footing and db.known_footing.kind == "altered" for db in dbs)
 
 
 @pytest.mark.parametrize("number", [20, 22, 29, 31, 35, 41])

@@ -132,7 +132,10 @@ def start_index(data, storage_version):
 
 def test_snapshot_is_read_in_full_on_a_host_without_python(snapshot):
     through_shell = shell_fallback.read_snapshot(HOSTS["shell"](), str(snapshot), "a", in_full=True).sound_db
-    assert through_shell.status.hash == data_dir.read_snapshot(str(snapshot), "a", in_full=True).sound_db.status.hash
+    assert (
+        through_shell.known_checked.hash
+        == data_dir.read_snapshot(str(snapshot), "a", in_full=True).sound_db.known_checked.hash
+    )
 
 
 @pytest.mark.parametrize(

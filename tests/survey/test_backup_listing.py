@@ -63,7 +63,7 @@ def test_backup_on_a_host_without_python_is_copied_with_its_wal(shelf, tmp_path)
     mirror = copies.mirror(local_shell(), tmp_path / "copies", lambda *_: None)
     reader = BackupReader(files=files_of(Connections({"m1": HERE})).through({"m1": mirror}), in_full=True)
     (snapshot,) = reader.read(supplied.expand_supplied([f"m1:{shelf}/copy"], reader).listed)
-    assert snapshot.sound_db.status.live_keys
+    assert snapshot.sound_db.known_checked.live_keys
     assert list(mirror.path(snapshot.wal_dir).glob("*.wal"))
     copies.close()
 

@@ -642,7 +642,7 @@ def test_every_code_has_a_meaning(kind):
 def test_every_code_of_the_verdict_has_a_case():
     """Other packages test the codes of their own findings, and the cross-check has its own test module."""
     package = Path(codes.__file__).parent
-    lists = ("codes", "refusals", "cause", "quorum")  # tests/cli/test_check.py has the findings of the quorum
+    lists = ("codes", "refusals", "cause", "quorum")  # test_advice.py has the findings of the quorum
     source = "".join(path.read_text() for path in package.rglob("*.py") if path.stem not in lists)
     used = {kind + code for kind, (_, table) in TABLES.items() for code in table if kind or f'"{code}"' in source}
     tested = {code for expected, _ in CASES for code in expected.split()}

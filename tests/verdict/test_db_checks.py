@@ -110,5 +110,5 @@ def test_index_past_every_wal_is_refuted_by_a_merged_wal():
         member(2, db(90 + (1 << 61), revision=90), log(2, 95)),
         member(3, GONE, log(3, 100)),
     ]
-    merged = MergedWal(follows="m3", base="m1", pieces=(), tail=replay_result(members[0].db, members[2].wal))
+    merged = MergedWal(follows="m3", base="m1", pieces=(), tail=replay_result(members[0].db, members[2].known_log))
     assert (check_dbs(members).rejected.keys(), check_dbs(members, merged=[merged]).rejected.keys()) == (set(), {"m2"})

@@ -27,7 +27,7 @@ def test_the_mismatch_names_the_value_that_went_down(term, index, expected):
     disk = replace(disk_state(member), term=3, index=20, commit=20)
     record = ShutdownRecord(
         cluster="test",
-        cluster_id=member.wal.cluster_id,
+        cluster_id=member.known_log.cluster_id,
         run="R-1",
         serial=1,
         at="",
@@ -37,5 +37,5 @@ def test_the_mismatch_names_the_value_that_went_down(term, index, expected):
         revision=disk.revision,
         disks=(disk,),
     )
-    changed = replace(member, log=replace(member.wal, last_term=term, last_index=index))
+    changed = replace(member, log=replace(member.known_log, last_term=term, last_index=index))
     assert describe_mismatch(changed, record) == expected

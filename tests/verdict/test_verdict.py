@@ -1531,8 +1531,8 @@ def test_host_without_a_deployment_was_not_read():
 def test_branch_with_more_writes_is_first_although_the_other_has_more_entries() -> None:
     """Entries that may be writes count toward a loss, even if the replay shows that they wrote nothing."""
     busy, idle = forced_member(1, after=10), forced_member(2, after=30)
-    busy = member(1, db(112, term=3, revision=110, of=peers(1)), busy.wal)
-    idle = member(2, db(132, term=3, revision=102, of=peers(2)), idle.wal)
+    busy = member(1, db(112, term=3, revision=110, of=peers(1)), busy.known_log)
+    idle = member(2, db(132, term=3, revision=102, of=peers(2)), idle.known_log)
     fork = Fork(index=101, term=2, groups=(("m1",), ("m2",)))
     verdict = decide(dataclasses.replace(survey(busy, idle, lost(3)), forks=(fork,)))
     assert (verdict.kind, verdict.sources[0].member) == (model.UNDECIDED, "m1"), verdict.summary

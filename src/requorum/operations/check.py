@@ -162,7 +162,9 @@ def compare_members(world: ClusterAccess, survey: Survey) -> tuple[Proof | None,
         return None, "", "info", False
     if damaged := [member.name for member in survey.members if member.bad_page]:
         return None, f"the members were not compared, because that would crash {join_names(damaged)}", "warning", False
-    learners = [member.status.member_id for member in survey.members if member.status and member.status.learner]
+    learners = [
+        member.known_live.member_id for member in survey.members if member.known_live and member.known_live.learner
+    ]
     try:
         return compare(clients, joining_later=learners), "", "info", False
     except Denied as err:
@@ -174,9 +176,9 @@ def compare_members(world: ClusterAccess, survey: Survey) -> tuple[Proof | None,
 def serving_clients(world: ClusterAccess, survey: Survey) -> list[Endpoint]:
     """Return an etcdctl client for each serving voter whose binaries and configuration are known."""
     return [
-        Endpoint(host=world.connections[member.host], binaries=member.binaries, config=member.known_config)
+        Endpoint(host=world.connections[member.host], binaries=member.known_tools, config=member.known_config)
         for member in survey.members
-        if is_serving_voter(member) and member.binaries and member.known_config
+        if is_serving_voter(member) and member.known_tools and member.known_config
     ]
 
 

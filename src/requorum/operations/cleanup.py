@@ -258,7 +258,9 @@ def _find_runs(access: ClusterAccess, survey: Survey, local: Sequence[Plan], abs
     """Return the IDs of a cluster's runs, whether they are recorded on its hosts or on this machine."""
     addresses = {host.name: host.address.host for host in access.inventory.hosts}
     disks = {
-        (member.host, addresses[member.host], member.layout.data_dir) for member in survey.members if member.layout
+        (member.host, addresses[member.host], member.known_place.data_dir)
+        for member in survey.members
+        if member.known_place
     }
     reachable = replace(
         access.inventory, hosts=tuple(host for host in access.inventory.hosts if host.name not in absent)

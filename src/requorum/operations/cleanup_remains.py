@@ -87,7 +87,7 @@ def find_in_survey(run: str, world: ClusterAccess, judged: SurveyAndVerdict, wit
 
 def require_deletable(remains: Remains) -> None:
     """Raise Refused if the run may still hold a fence or lock, or if another run has locked a host to be cleaned up."""
-    statuses = {member.name: member.status for member in remains.blockers.survey.members}
+    statuses = {member.name: member.known_live for member in remains.blockers.survey.members}
     served = {name: status.cluster_id for name, status in statuses.items() if status and status.leader}
     other_clusters.require_one(served, NOT_REMOVED)
     for item in remains.blockers.items():
@@ -118,9 +118,9 @@ def delete(remains: Remains) -> Cleaned:
     """
     run, kept = remains.run, []
     for member in remains.members:
-        assert member.layout
+        assert member.known_place
         assert member.known_deployment
-        host, layout = remains.blockers.world.connections[member.host], member.layout
+        host, layout = remains.blockers.world.connections[member.host], member.known_place
         if traces.runs_pods(remains.blockers.survey, member.host):
             pin_images.unpin(host, run)
         kinds.driver_for(member.known_deployment).remove_set_aside(host, member.known_deployment, run)
@@ -165,11 +165,11 @@ def _find_newer_data(
 
 def _data_locations(run: str, access: ClusterAccess, member: MemberEvidence) -> list[Location]:
     """Return the locations of the run's snapshots and non-empty data dirs on a member's host."""
-    assert member.layout
+    assert member.known_place
     host = access.connections[member.host]
     paths = [
         work_dir / run / name
-        for work_dir in traces.work_dirs(member.layout)
+        for work_dir in traces.work_dirs(member.known_place)
         for name in host.call(files.list_dir, work_dir / run)
     ]
     return [

@@ -187,9 +187,9 @@ def _run_on_all(
 
 
 def _require_unlocked(connection: Connection, member: MemberEvidence) -> None:
-    if member.layout and connection.call(files.check_exists, Path(member.layout.work) / "lock.json"):
+    if member.known_place and connection.call(files.check_exists, Path(member.known_place.work) / "lock.json"):
         with contextlib.suppress(RequorumError):
-            if is_power_run(lock.read_at(connection, Path(member.layout.work) / "lock.json").get("run", "")):
+            if is_power_run(lock.read_at(connection, Path(member.known_place.work) / "lock.json").get("run", "")):
                 return  # a shutdown or a startup lifts only its own fences
         raise Locked(
             f"{member.name} was skipped because it is locked by a run", hint="run `requorum status` for details"
@@ -213,7 +213,7 @@ def _fence(run: str, connection: Connection, target: Target) -> str:
     driver.fence(connection, target.deployment, fenced_by or run)
     directories = [Path(directory) for directory in dict.fromkeys((target.data_dir, target.wal_dir)) if directory]
     driver.stop(connection, target.deployment, directories)
-    etcd = target.binaries.etcd if target.binaries else "etcd"
+    etcd = target.known_tools.etcd if target.known_tools else "etcd"
     driver.verify_fence(connection, target.deployment, Path(etcd), directories)
     return f"fenced {', '.join(['etcd', *affected])}" if not fenced_by else f"already fenced by {fenced_by}"
 
@@ -228,10 +228,10 @@ def _release_leftovers(is_finished: leftover_fences.IsFinished, connection: Conn
     if isinstance(target, HostEvidence) or target.known_deployment is None:
         return released
     fenced = is_finished(target.known_deployment.fenced_by)
-    if target.layout and (run := leftover_fences.stale_lock(connection, target.layout, is_finished)):
+    if target.known_place and (run := leftover_fences.stale_lock(connection, target.known_place, is_finished)):
         if not fenced and kubelet.UNIT in target.known_deployment.units:  # a fenced pod needs its image pinned
             pin_images.unpin(connection, run)
-        connection.call(files.remove_created, Path(target.layout.work, "lock.json"))
+        connection.call(files.remove_created, Path(target.known_place.work, "lock.json"))
         released.append("the lock")
     if fenced:
         raise _EtcdStillFencedError(target.known_deployment.fenced_by, released)
@@ -267,8 +267,8 @@ def _lift(names: Sequence[str], is_finished: leftover_fences.IsFinished, connect
                 raise RequorumError(f"etcd stays fenced: {refusal.message}; {refusal.hint}")
             should_start = target.deployment.wanted
             driver.restore_config(connection, target.deployment, fenced_by)
-            if should_start and target.binaries:
-                driver.start(connection, target.deployment, Path(target.binaries.etcd))
+            if should_start and target.known_tools:
+                driver.start(connection, target.deployment, Path(target.known_tools.etcd))
             elif should_start and target.deployment.image and not driver.STARTS_WHEN_UNFENCED:
                 driver.start(connection, target.deployment, Path("etcd"))  # the binary is in the image
             advice = (

@@ -74,7 +74,9 @@ def harden(world: ClusterAccess, operator: Operator, *, restart: bool = False) -
         members.append(recover.planned_member(evidence, "keep", "", assessment.survey, "", run))
         _require_unlocked(world.connections[evidence.host], members[-1])
     selected = [member for member in members if restart or not _restarts_on_change(member)]
-    voters = sum(member.status is not None and not member.status.learner for member in assessment.survey.members)
+    voters = sum(
+        member.known_live is not None and not member.known_live.learner for member in assessment.survey.members
+    )
     overridden = [
         recover.planned_member(evidence, "keep", "", assessment.survey, "", run)
         for evidence in assessment.survey.members

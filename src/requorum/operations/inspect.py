@@ -100,7 +100,7 @@ def _inspect_db(path: Path, verify: bool) -> dict[str, Any]:
 def _faults(db: DbEvidence | Unknown) -> list[Fault]:
     if isinstance(db, Unknown):
         return []
-    gaps = db.status.gaps if db.status else ()
+    gaps = db.known_checked.gaps if db.known_checked else ()
     lost = [
         Fault(path=db.path, offset=0, kind="gap", detail=f"revisions {gap.first} to {gap.last} are missing")
         for gap in gaps
@@ -110,9 +110,9 @@ def _faults(db: DbEvidence | Unknown) -> list[Fault]:
 
 def _status(db: DbEvidence | Unknown) -> dict[str, Any] | None:
     """Return the fields of ``etcdutl snapshot status -w json``. ``liveKeys`` corresponds to ``totalKey`` in etcd 3.6."""
-    if isinstance(db, Unknown) or db.status is None:
+    if isinstance(db, Unknown) or db.known_checked is None:
         return None
-    status = db.status
+    status = db.known_checked
     return {
         "hash": int(status.hash, 16),
         "revision": status.revision,

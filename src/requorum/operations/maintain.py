@@ -154,7 +154,7 @@ def maintain(
 
 def _has_alarm(survey: Survey, kind: str) -> bool:
     """Return whether an etcd alarm of this kind is active. If no member responds, use the alarms stored in the dbs."""
-    live_errors = [member.status.errors for member in survey.members if member.status]
+    live_errors = [member.known_live.errors for member in survey.members if member.known_live]
     messages = live_errors or [member.readable_db.alarms for member in survey.members if member.readable_db]
     return any(kind in text for texts in messages for text in texts)
 
@@ -173,14 +173,14 @@ def _known_bugs(verification: Proof) -> tuple[str, ...]:
 
 def _learner_warnings(survey: Survey) -> Iterator[Reason]:
     for member in survey.members:
-        if member.status and member.status.learner:
+        if member.known_live and member.known_live.learner:
             yield (
                 Reason(
                     code="learner",
                     subject=member.name,
                     text=f"{member.name} is a learner and cannot be defragmented. If its db is full, it will "
                     "raise NOSPACE again. Remove the learner or promote it with "
-                    f"`etcdctl member promote {member.status.member_id:x}`, then rerun `requorum maintain`",
+                    f"`etcdctl member promote {member.known_live.member_id:x}`, then rerun `requorum maintain`",
                 )
             )
 
@@ -193,7 +193,9 @@ def _refuse_if_corrupt(access: ClusterAccess, survey: Survey) -> None:
     """
     if not _has_alarm(survey, alarms.CORRUPT):
         return
-    hashes = {member.name: member.status.hash for member in survey.members if member.status and member.status.hash}
+    hashes = {
+        member.name: member.known_live.hash for member in survey.members if member.known_live and member.known_live.hash
+    }
     clients = check.serving_clients(access, survey)
     disarm = f"etcdctl {shellwords.join(clients[0].flags if clients else ())} alarm disarm"
     common, count = next(iter(Counter(hashes.values()).most_common()), ("", 0))
@@ -223,7 +225,7 @@ def _refuse_if_corrupt(access: ClusterAccess, survey: Survey) -> None:
 def _require_restartable(assessment: SurveyAndVerdict, looping: Sequence[PlanMember]) -> None:
     """Raise Refused if a crash-looping member is fenced, or if the members cannot safely start from their current data."""
     sound = assessment.verdict.has_quorum or assessment.verdict.kind == model.START_AS_IS
-    stopped = [member for member in assessment.survey.members if member.status is None]
+    stopped = [member for member in assessment.survey.members if member.known_live is None]
     if (
         not sound
         or any(map(disk_start_blocker_text, stopped))

@@ -269,7 +269,7 @@ def _host_facts(survey: Survey, host: HostEvidence, member: PlanMember | None) -
         facts |= {
             "member": config.name,
             "etcd": f"{member.tools.version} ({member.deployment.kind})",
-            "programs": member.deployment.image or (evidence.binaries.folder if evidence.binaries else ""),
+            "programs": member.deployment.image or (evidence.known_tools.folder if evidence.known_tools else ""),
             "configuration": ", ".join(member.deployment.files),
             "data dir": member.place.data_dir,
             "WAL dir": member.place.wal_dir,

@@ -108,7 +108,9 @@ def may_start_etcd(judged: SurveyAndVerdict, host: str) -> bool:
     if member.known_deployment and not as_static_pod(member.known_deployment):
         return True
     if judged.verdict.has_quorum:
-        return all(len(it.status.members) >= len(members) for it in members if it.status and it.status.leader)
+        return all(
+            len(it.known_live.members) >= len(members) for it in members if it.known_live and it.known_live.leader
+        )
     return judged.verdict.start is not None and not judged.verdict.start.left_behind
 
 

@@ -48,7 +48,7 @@ def _plan(
         powered_off=plans.expand_powered_off(access, assessment.survey, powered_off),
         inventory=access.inventory,
     )
-    statuses = [member.status for member in assessment.survey.members if member.status]
+    statuses = [member.known_live for member in assessment.survey.members if member.known_live]
     peers = [peer for status in statuses for peer in status.members]
     live_guard.refuse_if_responding(plan, peers, [access.connections[member.host] for member in plan.members])
     return PlanReport(survey=assessment.survey, verdict=assessment.verdict, plan=runbook.with_commands(plan))

@@ -113,7 +113,7 @@ def _list_host(blockers: Blockers, host: HostEvidence) -> _HostListing:
 
 
 def _placeholder_items(blockers: Blockers, listing: _HostListing) -> Iterator[Item]:
-    is_serving = any(member.status and member.status.leader for member in blockers.survey.members)
+    is_serving = any(member.known_live and member.known_live.leader for member in blockers.survey.members)
     for name in listing.left_out:
         yield Item(
             kind="fence",

@@ -45,7 +45,7 @@ def _store_of_members(survey: Survey) -> UserStore:
     wals = _member_wals(survey)
     store = _store_after_replay(host, db, wals, db.applied_index if db else 0)
     # A member that denies a request has authentication enabled, even if no disk shows it.
-    if any(member.status and member.status.denied for member in survey.members):
+    if any(member.known_live and member.known_live.denied for member in survey.members):
         return replace(store, enabled=True)
     return store
 
@@ -119,7 +119,7 @@ def _replayed_wals(survey: Survey, source: Source) -> list[LogEvidence]:
 
 
 def _member_wals(survey: Survey) -> list[LogEvidence]:
-    return [member.wal for member in survey.members if member.wal]
+    return [member.known_log for member in survey.members if member.known_log]
 
 
 def _wal_suppliers(source: Source) -> set[str]:

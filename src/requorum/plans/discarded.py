@@ -27,13 +27,15 @@ _ONE_LIVE_HISTORY: tuple[RuleCode, ...] = ("healthy", "live-at-risk", "quorum-ru
 
 def serving_revision(survey: Survey) -> int:
     """Return the highest revision that a member with a leader reports, or 0 if there is none."""
-    statuses = [member.status for member in survey.members if member.status and member.status.leader]
+    statuses = [member.known_live for member in survey.members if member.known_live and member.known_live.leader]
     return max((status.revision for status in statuses), default=0)
 
 
 def is_clear(survey: Survey, verdict: Verdict) -> bool:
     """Return whether it is known which data is the cluster's latest."""
-    if live := {member.status.cluster_id for member in survey.members if member.status and member.status.leader}:
+    if live := {
+        member.known_live.cluster_id for member in survey.members if member.known_live and member.known_live.leader
+    }:
         return len(live) == 1 and verdict.rule_code in _ONE_LIVE_HISTORY and bool(serving_revision(survey))
     return verdict.kind != model.UNDECIDED
 
@@ -146,9 +148,9 @@ def highest_revision(survey: Survey, run: str) -> int:
 
 
 def _revisions_of(member: MemberEvidence) -> Iterator[int]:
-    yield from (part.revision for part in (member.status, member.readable_db, member.replay) if part)
-    yield from member.wal.compactions if member.wal else ()
-    if leftovers := member.leftovers:
+    yield from (part.revision for part in (member.known_live, member.readable_db, member.known_tail) if part)
+    yield from member.known_log.compactions if member.known_log else ()
+    if leftovers := member.known_around:
         yield leftovers.written.revision
         yield from (directory.revision for directory in leftovers.folders)
         yield from (run.least_revision + max(run.discarded, 0) for run in leftovers.runs)

@@ -126,7 +126,7 @@ def _unread_files_hint(survey: Survey) -> str:
         return "first rerun the command with the encrypted backup's private key, as `--identity FILE`"
     if places := stores.unread(survey):
         return f"first rerun the command once every backup store can be read ({'; '.join(places)})"
-    if survey.stores.others and not any(member.readable_db or member.wal for member in survey.members):
+    if survey.stores.others and not any(member.readable_db or member.known_log for member in survey.members):
         return "run `requorum backup list` to see whether the backups with another name or other peer URLs are this cluster's"
     unread = [
         member.config.unknown
@@ -177,7 +177,7 @@ def undecided_hint(verdict: Verdict) -> str:
 
 def members_with_leader(survey: Survey) -> tuple[str, ...]:
     """Return the names of the members that respond and report a leader, regardless of what the disks show."""
-    return tuple(member.name for member in survey.members if member.status and member.status.leader)
+    return tuple(member.name for member in survey.members if member.known_live and member.known_live.leader)
 
 
 def is_down(survey: Survey) -> bool:
@@ -311,7 +311,7 @@ def _check_access(survey: Survey, verdict: Verdict, without: Sequence[str]) -> N
         if member.name in without:
             continue
         if member.place.obstacle:
-            disk_note = "" if member.wal is None else " (the survey will still read its disk)"
+            disk_note = "" if member.known_log is None else " (the survey will still read its disk)"
             alternative = f"; or add `--without {quote(member.name)}` to recover without this member{disk_note}"
             can_exclude = len(without) + 1 < majority(len(survey.members))
             raise Refused(

@@ -235,9 +235,9 @@ def peers_of(members: Iterable[MemberEvidence]) -> list[Peer]:
     """Return all membership records that ``members`` hold, from live member lists first, then dbs, then WALs."""
     members = list(members)
     return [
-        *(peer for member in members if member.status for peer in member.status.members),
+        *(peer for member in members if member.known_live for peer in member.known_live.members),
         *(peer for member in members if member.readable_db for peer in member.readable_db.peers),
-        *(peer for member in members if member.wal for peer in member.wal.peers),
+        *(peer for member in members if member.known_log for peer in member.known_log.peers),
     ]
 
 
@@ -270,7 +270,7 @@ def _host_nodes(survey: Survey) -> dict[str, Node]:
 
 
 def _surveyed_node(member: MemberEvidence) -> Node:
-    live_id = member.status.member_id if member.status else 0
+    live_id = member.known_live.member_id if member.known_live else 0
     ids = tuple(peer_id for peer_id in dict.fromkeys((live_id, member_id(member))) if peer_id)
     node = Node(host=member.host, ids=ids, reachable=member.reachable)
     if member.known_config:

@@ -147,16 +147,16 @@ def planned_member(evidence: MemberEvidence, role: str, why: str, survey: Survey
 
 def _binaries_for(evidence: MemberEvidence, survey: Survey, directory: str, run: str) -> Binaries:
     """Return the etcd binaries on the member's host or, if it has none, the paths that the run will copy them to."""
-    if evidence.binaries and not evidence.binaries.in_container:
-        return evidence.binaries
-    assert evidence.layout
+    if evidence.known_tools and not evidence.known_tools.in_container:
+        return evidence.known_tools
+    assert evidence.known_place
     version = versions.binary_version(evidence, survey)
     if directory and minor_of(version) == minor_of(survey.etcd_version):
         version = survey.etcd_version  # the operator's binaries take precedence over the image's
     if evidence.name in _members_without_binaries(survey):
-        directory = f"{evidence.layout.work}/{run}/tools"
+        directory = f"{evidence.known_place.work}/{run}/tools"
     tools = expected_in(directory, version)
-    image_has_etcdutl = evidence.binaries is not None and bool(evidence.binaries.etcdutl)
+    image_has_etcdutl = evidence.known_tools is not None and bool(evidence.known_tools.etcdutl)
     # A printed command must not name an etcdutl that may not exist.
     return tools if tools.etcdutl == tools.etcdctl or image_has_etcdutl else replace(tools, etcdutl="")
 
@@ -165,7 +165,7 @@ def _members_without_binaries(survey: Survey) -> set[str]:
     return {
         member.name
         for member in survey.members
-        if (member.binaries is None or member.binaries.in_container)
+        if (member.known_tools is None or member.known_tools.in_container)
         and member.known_deployment
         and (member.known_deployment.supervised or member.known_deployment.in_helper)
     }
@@ -179,7 +179,7 @@ def _was_running(evidence: MemberEvidence) -> bool:
 
 
 def _earlier_runs(survey: Survey) -> tuple[str, ...]:
-    scans = [member.leftovers for member in survey.members if member.leftovers]
+    scans = [member.known_around for member in survey.members if member.known_around]
     return tuple(sorted({kept.run for scan in scans for kept in scan.runs}))
 
 

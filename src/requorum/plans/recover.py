@@ -138,7 +138,7 @@ def _hosts_without_python(survey: Survey, members: Sequence[PlanMember]) -> tupl
 
 
 def _exclusion_reason(member: MemberEvidence) -> str:
-    return member.layout.obstacle if member.layout else ""
+    return member.known_place.obstacle if member.known_place else ""
 
 
 def _start_plan(
@@ -365,7 +365,7 @@ def _rejoining_voter_ids(survey: Survey, start: StartAsIs, *, all_surveyed: bool
 
     They rejoin with an empty data dir, after the other members have started with their existing data.
     """
-    wals = [member.wal for member in survey.members if member.name in start.first and member.wal]
+    wals = [member.known_log for member in survey.members if member.name in start.first and member.known_log]
     voters = {voter for wal in wals for voter in (wal.voter_sets[-1].voters if wal.voter_sets else ())}
     peers = [peer for peer in recorded_peers(survey.members).values() if peer.id in voters]
     id_by_url = {url: peer.id for peer in peers for url in peer.peer_urls}
@@ -379,7 +379,7 @@ def _rejoining_voter_ids(survey: Survey, start: StartAsIs, *, all_surveyed: bool
             (id_by_url[url] for url in member.known_config.peer_urls if url in id_by_url), moved_ids.get(member.name, 0)
         )
         for member in survey.members
-        if member.name in damaged and member.known_config and _can_start_empty(member.layout)
+        if member.name in damaged and member.known_config and _can_start_empty(member.known_place)
     }
     return {name: voter_id for name, voter_id in id_by_name.items() if voter_id}
 

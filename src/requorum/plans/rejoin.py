@@ -168,7 +168,7 @@ def blank_hosts(survey: Survey) -> list[str]:
 
 def _has_never_voted(survey: Survey, host: HostEvidence) -> bool:
     """Return whether the serving cluster lists a learner or a member that never started at the host's address."""
-    listed = [peer for member in serving_members(survey) if member.status for peer in member.status.members]
+    listed = [peer for member in serving_members(survey) if member.known_live for peer in member.known_live.members]
     own = [peer for peer in listed if names.addresses_of(peer.peer_urls).intersection(host.addresses)]
     return bool(own) and all(map(is_leftover, own))
 
@@ -180,7 +180,11 @@ def is_leftover(peer: Peer) -> bool:
 
 def serving_members(survey: Survey) -> list[MemberEvidence]:
     """Return the voters that respond and have a leader."""
-    return [member for member in survey.members if member.status and member.status.leader and not member.status.learner]
+    return [
+        member
+        for member in survey.members
+        if member.known_live and member.known_live.leader and not member.known_live.learner
+    ]
 
 
 def old_member(survey: Survey, host: str) -> Peer | None:
@@ -190,7 +194,7 @@ def old_member(survey: Survey, host: str) -> Peer | None:
     and exactly one member has no host, they are taken to belong together. A removal names the member, and checks that
     its peer URL does not answer.
     """
-    others = [member.status for member in serving_members(survey) if member.status and member.host != host]
+    others = [member.known_live for member in serving_members(survey) if member.known_live and member.host != host]
     listed = next((status.members for status in others if status.members), ())
     taken = {status.member_id for status in others}
     down = [peer for peer in listed if peer.id not in taken]
@@ -234,10 +238,10 @@ def missing_programs(host: HostEvidence | None) -> list[str]:
 
 def _not_serving(survey: Survey, model: MemberEvidence, old: Peer | None) -> tuple[str, ...]:
     """Return the members in the list of ``model``, other than ``old``, that are not serving voters."""
-    accounted = {member.status.member_id for member in serving_members(survey) if member.status}
+    accounted = {member.known_live.member_id for member in serving_members(survey) if member.known_live}
     if old:
         accounted.add(old.id)
-    listed = model.status.members if model.status else ()
+    listed = model.known_live.members if model.known_live else ()
     return tuple(peer.name or f"{peer.id:x}" for peer in listed if peer.id not in accounted)
 
 

@@ -170,7 +170,7 @@ def _initial_cluster(listed: Sequence[Peer], old: Peer | None, successor: Member
 
 
 def _highest_revision(live: Sequence[MemberEvidence]) -> int:
-    return max(member.status.revision for member in live if member.status)
+    return max(member.known_live.revision for member in live if member.known_live)
 
 
 def _steps_after_removal(
@@ -263,7 +263,7 @@ def _once_if_listed(plan: Plan) -> tuple[None, ...]:
 
 def _is_corrupt(survey: Survey, member: MemberEvidence, listed: Sequence[Peer]) -> bool:
     """Return whether a CORRUPT alarm is active and the member's KV hash differs from that of the majority."""
-    statuses = {other.name: other.status for other in survey.members if other.status}
+    statuses = {other.name: other.known_live for other in survey.members if other.known_live}
     own_hash = statuses.pop(member.name).hash
     other_hashes = [
         status.hash
@@ -276,7 +276,7 @@ def _is_corrupt(survey: Survey, member: MemberEvidence, listed: Sequence[Peer]) 
 
 def is_serving_voter(member: MemberEvidence) -> bool:
     """Return whether the member responds, has a leader and is not a learner."""
-    return member.status is not None and bool(member.status.leader) and not member.status.learner
+    return member.known_live is not None and bool(member.known_live.leader) and not member.known_live.learner
 
 
 def restart_blocker(member: MemberEvidence) -> str:
@@ -285,8 +285,8 @@ def restart_blocker(member: MemberEvidence) -> str:
     etcd reads its WAL only at startup, so it keeps serving with a damaged WAL. The db is not checked, because a running
     etcd modifies it while it is being read.
     """
-    wal = member.wal
-    return wal.refusals[0] if member.status and wal and wal.faults and wal.refusals else ""
+    wal = member.known_log
+    return wal.refusals[0] if member.known_live and wal and wal.faults and wal.refusals else ""
 
 
 def _member_list(live: Sequence[MemberEvidence]) -> tuple[Peer, ...]:
@@ -295,10 +295,10 @@ def _member_list(live: Sequence[MemberEvidence]) -> tuple[Peer, ...]:
     A member's entry has the name that was last published under its ID. An etcd that starts on a copy of its data dir
     publishes another one, which would make a serving member look like the one to replace.
     """
-    own = {it.status.member_id: it.known_config.name for it in live if it.status and it.known_config}
+    own = {it.known_live.member_id: it.known_config.name for it in live if it.known_live and it.known_config}
     for member in live:
-        if member.status and member.status.members:
-            return tuple(replace(peer, name=own.get(peer.id, peer.name)) for peer in member.status.members)
+        if member.known_live and member.known_live.members:
+            return tuple(replace(peer, name=own.get(peer.id, peer.name)) for peer in member.known_live.members)
     raise Refused(
         "cannot get the member list from any serving member",
         code="members-unknown",
@@ -344,7 +344,7 @@ def _find_by_peer_url(survey: Survey, listed: Sequence[Peer], target: MemberEvid
     """
     others = [member for member in survey.members if member.name != name]
     taken = {member.name for member in others}
-    ids = {member.status.member_id for member in others if member.status}
+    ids = {member.known_live.member_id for member in others if member.known_live}
     urls = set(target.known_config.peer_urls) if target.known_config else set()
     return next(
         (peer for peer in listed if urls & set(peer.peer_urls) and peer.name not in taken and peer.id not in ids), None
@@ -397,7 +397,16 @@ def _refuse_healthy_member(survey: Survey, listed: Sequence[Peer], name: str) ->
         and is_serving_voter(current)
         and not (restart_blocker(current) or _is_corrupt(survey, current, listed))
     ):
-        if len({member.status.cluster_id for member in survey.members if member.status and member.status.leader}) > 1:
+        if (
+            len(
+                {
+                    member.known_live.cluster_id
+                    for member in survey.members
+                    if member.known_live and member.known_live.leader
+                }
+            )
+            > 1
+        ):
             raise Refused(
                 f"cannot replace {name}: it has a leader, and the members serve different clusters",
                 code="member-healthy",
@@ -411,7 +420,9 @@ def _refuse_healthy_member(survey: Survey, listed: Sequence[Peer], name: str) ->
 def _require_quorum(survey: Survey, listed: Sequence[Peer], old: Peer | None, name: str) -> None:
     """Raise Refused unless the cluster has quorum now and would keep it without the member to replace."""
     voters = [peer for peer in listed if not peer.learner]
-    serving_ids = {member.status.member_id for member in survey.members if is_serving_voter(member) and member.status}
+    serving_ids = {
+        member.known_live.member_id for member in survey.members if is_serving_voter(member) and member.known_live
+    }
     serving = [peer for peer in voters if peer.id in serving_ids]
     if len(serving) < majority(len(voters)):
         raise Refused(
@@ -488,9 +499,9 @@ def _check_can_join(
             hint=f"set wal-dir to a subdirectory ({target.place.wal_dir}/wal) in the etcd configuration, then "
             "rerun the command",
         )
-    if new_host and target.status:
+    if new_host and target.known_live:
         raise Refused(
-            f"{new_host} is already running a member of etcd cluster {target.status.cluster_id:x}",
+            f"{new_host} is already running a member of etcd cluster {target.known_live.cluster_id:x}",
             code="member-running",
             hint="stop etcd on that host, or choose a host that is not running etcd",
         )
@@ -510,7 +521,7 @@ def _check_can_join(
 
 def _check_can_start(survey: Survey, verdict: Verdict, target: MemberEvidence, live: Sequence[MemberEvidence]) -> None:
     """Raise Refused if the target's open files, its settings or a host's obstacle would stop the new member."""
-    if target.leftovers and target.leftovers.held:  # these files can be neither compared nor set aside
+    if target.known_around and target.known_around.held:  # these files can be neither compared nor set aside
         raise Refused(displaced_refusal([target.name]), code="open-files-displaced", changed="nothing was changed")
     if refusal := settings.coded_refusal(survey, [target]):
         raise Refused(refusal.text, code=refusal.code, hint=refusal.hint)

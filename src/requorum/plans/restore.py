@@ -71,7 +71,7 @@ def usable_snapshot(survey: Survey, verdict: Verdict, location: str) -> Snapshot
                 changed=UNCHANGED,
                 hint="name a file that `etcdctl snapshot save` wrote",
             )
-    if db.status is None and gates.members_with_leader(survey):
+    if db.known_checked is None and gates.members_with_leader(survey):
         raise Refused(
             f"cannot verify {location} in full on its host, and a serving cluster is stopped only for a verified snapshot",
             code="cluster-live",
@@ -203,7 +203,7 @@ def _as_snapshot(source: Source, snapshot: SnapshotEvidence | None) -> Source:
 
 def _hash_of(snapshot: SnapshotEvidence | None) -> str:
     db = snapshot.readable_db if snapshot else None
-    return db.status.hash if db and db.status else ""
+    return db.known_checked.hash if db and db.known_checked else ""
 
 
 def _as_restore(plan: Plan, restore: Restore, source: Source, survey: Survey) -> Plan:
@@ -240,11 +240,11 @@ def _warnings(survey: Survey, snapshot: SnapshotEvidence, db: DbEvidence, lineag
             text=f"the snapshot is not an earlier state of the cluster's data: their records differ after revision "
             f"{lineage.shared}. It is from before a restore or a wipe, or from another cluster with the same peer URLs",
         )
-    if db.status and not db.status.trailer:
+    if db.known_checked and not db.known_checked.trailer:
         text = "the file is a db copy without a checksum; if it was copied while etcd was running, it may lack records"
         text += ". The WAL that accompanies it is not replayed" if snapshot.wal_dir else ""
         yield Reason(code="snapshot-without-checksum", subject=snapshot.name, text=text)
-    if not survey.seen_revision and not any(member.readable_db or member.status for member in survey.members):
+    if not survey.seen_revision and not any(member.readable_db or member.known_live for member in survey.members):
         yield Reason(
             code="last-revision-unknown",
             text="the restored cluster may reuse revisions that clients have seen: no db is left to show a revision "

@@ -28,7 +28,7 @@ def require_hosts_listed(survey: Survey, verdict: Verdict, plan: Plan, listed: i
     )
     if db is None or verdict.unsurveyed:  # the gates have dealt with the voters that the disks name
         return
-    if any(member.sound_db and member.sound_db.peers and member.wal for member in survey.members):
+    if any(member.sound_db and member.sound_db.peers and member.known_log for member in survey.members):
         return  # the cluster may have shrunk since the backup
     urls = {url for member in survey.members if member.known_config for url in member.known_config.peer_urls}
     absent = [peer for peer in db.peers if not urls & {*peer.peer_urls}]

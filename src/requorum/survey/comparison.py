@@ -88,7 +88,7 @@ def _compare_members(
     members = restores.add_writes_since_restore(members, connection_of)
     forks = wals.find_forks(members, connection_of)
     members = inflated_dbs.verify_outliers(members, connection_of)
-    if any(member.status for member in members):
+    if any(member.known_live for member in members):
         members = inflated_dbs.mark_reapplied(members, connection_of, forks=forks)
         comparable = inflated_dbs.without_reapplied(members, forks)
         disjoint = wals.compare_disjoint(comparable, connection_of, forks, live=True)

@@ -145,7 +145,7 @@ def _read_again_while_starting(
     election lacks the entries that the others have committed since, and would look as if it had been reverted.
     """
     for _ in range(MAX_REREADS):
-        has_leader = any(member.status and member.status.leader for member in members)
+        has_leader = any(member.known_live and member.known_live.leader for member in members)
         if not (has_leader and any(liveness.is_starting(connections[it.host], it) for it in members)):
             break
         time.sleep(REREAD_SECONDS)
@@ -260,7 +260,7 @@ def _assemble_survey(
     hosts: Sequence[HostEvidence] = (),
 ) -> Survey:
     members = results.members
-    installed = [member.binaries.version for member in members if member.binaries]
+    installed = [member.known_tools.version for member in members if member.known_tools]
     etcd_versions = installed or [binaries.version if binaries else member_binaries.version_of_images(members)]
     return Survey(
         cluster=cluster,

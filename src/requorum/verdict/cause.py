@@ -115,7 +115,7 @@ def find_cause(survey: Survey, findings: Sequence[Finding]) -> Cause | None:
     broken = {finding.subject for finding in damage}
     intact = [member for member in down if member.reachable and member.name not in broken]
     # etcd starts with a server certificate for the wrong names, but then no client accepts it.
-    unanswered = {member.name for member in intact if is_running(member) and member.status is None}
+    unanswered = {member.name for member in intact if is_running(member) and member.known_live is None}
     unknown_hosts = {member.host for member in survey.members if member.known_config is None}
     # A lost or damaged minority does not explain why the other members are down too.
     lost = len(down) - len(intact) + len(survey.powered_off) + len({finding.subject for finding in strays})
@@ -194,7 +194,7 @@ def serving_copies(survey: Survey, findings: Sequence[Finding]) -> list[Finding]
 
 def _serves_under_another_id(survey: Survey, member: MemberEvidence) -> bool:
     """Return whether a member serves under an ID that is known to be registered at other peer URLs."""
-    status, config = member.status, member.known_config
+    status, config = member.known_live, member.known_config
     if not (status and status.leader and config and config.peer_urls):
         return False
     peers = status.members or recorded_peers(survey.members).values()  # with authentication, the list needs a login
@@ -210,7 +210,7 @@ def _damage_while_serving(survey: Survey) -> Iterator[Finding]:
         damage = Finding(code="db-contradicted", level="danger", subject=member.name, text=_DB_CONTRADICTS_WAL)
         if member.bad_page:
             yield replace(damage, code="db-damaged", text=FILE_DAMAGE["db-damaged"])
-        elif member.wal is None:
+        elif member.known_log is None:
             yield replace(damage, code="wal-missing", text=FILE_DAMAGE["wal-missing"])
         elif original := original_of_cut_wal(member):
             evidence = f"etcd cut the WAL short when it started, and kept the original as {original}"
@@ -235,7 +235,7 @@ def _restates_an_exit(finding: Finding, down: Sequence[MemberEvidence]) -> bool:
 
 def _prevents_start(finding: Finding, survey: Survey) -> bool:
     if finding.code == "layout-obstacle":  # any other obstacle only keeps requorum from moving the files
-        return any(it.name == finding.subject and it.layout and it.layout.read_only for it in survey.members)
+        return any(it.name == finding.subject and it.known_place and it.known_place.read_only for it in survey.members)
     return finding.level == "danger" and (finding.code != "hazardous-setting" or finding.name in _FATAL_SETTINGS)
 
 
@@ -308,7 +308,9 @@ def _dropped(survey: Survey, intact: Sequence[MemberEvidence]) -> Cause | None:
     """
     for other in survey.members:
         split = find_forced_split(other, intact) if state_of(other).state == "serving" else None
-        if split and (names := [it.name for it in intact if it.wal and it.wal.member_id in split.former_voters]):
+        if split and (
+            names := [it.name for it in intact if it.known_log and it.known_log.member_id in split.former_voters]
+        ):
             text = f"dropped from the cluster by {other.name}, as `--force-new-cluster` does"
             return Cause(code="member-removed", subject=", ".join(names), text=text)
     return None
@@ -379,7 +381,9 @@ def _merely_stopped(stopped: Sequence[MemberEvidence]) -> Cause:
 
 def _without_leader(survey: Survey, running: Sequence[MemberEvidence]) -> Cause:
     subject = ", ".join(member.name for member in running)
-    voter_sets = [member.wal.voter_sets[-1] for member in running if member.wal and member.wal.voter_sets]
+    voter_sets = [
+        member.known_log.voter_sets[-1] for member in running if member.known_log and member.known_log.voter_sets
+    ]
     voters = max((len(latest.voters) for latest in voter_sets), default=0)
     if sum(member.reachable for member in survey.members) < majority(voters):
         text = f"etcd runs, but too few of the {voters} voters are among the reachable hosts to elect a leader"

@@ -126,10 +126,14 @@ def describe_stray_wal(survey: Survey, case: TimelineCase) -> str:
 
 def _fetched_wal_files(member: MemberEvidence, survey: Survey) -> list[str]:
     """Return the stray WAL files that may have been meant for this recovery."""
-    wal, files = member.wal, member.leftovers.files if member.leftovers else ()
+    wal, files = member.known_log, member.known_around.files if member.known_around else ()
     strays = [file.path for file in files if file.kind == STRAY_WAL]
     if wal is None:
-        return [] if any(other.wal and not other.wal.unused_since_restore for other in survey.members) else strays
+        return (
+            []
+            if any(other.known_log and not other.known_log.unused_since_restore for other in survey.members)
+            else strays
+        )
     if not wal.restored_at:
         return []  # the member's own WAL has its history, so another WAL is another cluster's
     # etcd cannot start with such a file in its WAL directory. Anywhere else, it may have been lying there for years.

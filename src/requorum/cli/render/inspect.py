@@ -120,10 +120,13 @@ def _db_rows(db: DbEvidence) -> list[tuple[str, str]]:
         rows.append(("alarms", ", ".join(db.alarms)))
     if db.auth_enabled:
         rows.append(("authentication", "enabled"))
-    if db.status:
-        rows.append(("hash", db.status.hash))
+    if db.known_checked:
+        rows.append(("hash", db.known_checked.hash))
         rows.append(
-            ("keys", f"{db.status.live_keys} live ({db.status.total_keys} records in total across all buckets)")
+            (
+                "keys",
+                f"{db.known_checked.live_keys} live ({db.known_checked.total_keys} records in total across all buckets)",
+            )
         )
     return rows
 

@@ -52,7 +52,7 @@ def _gauges(checked: CheckResult | None) -> list[_Gauge]:
     levels = {level: sum(finding.level == level for finding in report.findings) for level in ("warning", "danger")}
     sizes = {member.name: member.readable_db.total_size for member in members if member.readable_db}
     quotas = {member.name: member.known_config.quota for member in members if member.known_config}
-    free = {member.name: member.layout.free for member in members if member.layout}
+    free = {member.name: member.known_place.free for member in members if member.known_place}
     expiries = {
         member.name: min(cert.not_after for cert in member.certificates) for member in members if member.certificates
     }

@@ -369,7 +369,7 @@ def member_table(survey: Survey, *, wide: bool) -> Table:
     columns = ["member", "state", ">WAL term/index", ">db revision", ">after replay", "files"]
     result = new_table(*columns, *(("data dir", "member ID") if wide else ()))
     for member in survey.members:
-        wal, replay = member.wal, member.replay
+        wal, replay = member.known_log, member.known_tail
         result.add_row(
             member.name,
             _process_state(member),
@@ -383,7 +383,7 @@ def member_table(survey: Survey, *, wide: bool) -> Table:
 
 
 def _process_state(member: MemberEvidence) -> str:
-    running = member.status or (member.known_process and member.known_process.running)
+    running = member.known_live or (member.known_process and member.known_process.running)
     if not is_examined(member):
         return "running, not examined" if running else "not examined"
     return "running" if running else "stopped"
@@ -401,7 +401,7 @@ def file_state(survey: Survey, member: MemberEvidence) -> str:
             problems.append(f"{name} damaged")
         elif isinstance(file, DbEvidence):
             problems += [] if file.sound else ["db lacks revisions"]
-            problems += ["db fails checks"] if file.alignment and file.alignment.kind == "refuted" else []
+            problems += ["db fails checks"] if file.known_footing and file.known_footing.kind == "refuted" else []
         elif file.end == SHORT_END:
             problems.append("WAL truncated")
     return ", ".join(problems) or ("intact" if survey.verified else "partly read")

@@ -78,7 +78,7 @@ def disk_changes(before: Fingerprint, survey: Survey, skipped_hosts: Collection[
         old, new = before.disks.get(member.name), _disk(member)
         if old is None or old.location != new.location:
             yield f"{member.name}'s directories or peer URLs have changed"
-        elif not _same_writes(old.wal, member.wal):
+        elif not _same_writes(old.wal, member.known_log):
             yield f"{member.name}'s WAL has changed"
         elif not (_same_db(old.db, new.db) or _applied_own_wal(old, new)):
             yield f"{member.name}'s db has changed"
@@ -88,9 +88,9 @@ def _disk(member: MemberEvidence) -> Disk:
     in_use = bool(member.known_process and member.known_process.running)
     return Disk(
         location=(member.data_dir, member.wal_dir, *(member.known_config.peer_urls if member.known_config else ())),
-        wal=_wal_state(member.wal) if member.wal else None,
+        wal=_wal_state(member.known_log) if member.known_log else None,
         db=_db_state(member.readable_db, in_use=in_use) if member.readable_db else None,
-        replayed_revision=member.replay.revision if member.replay else 0,
+        replayed_revision=member.known_tail.revision if member.known_tail else 0,
     )
 
 
@@ -108,7 +108,7 @@ def _wal_state(wal: LogEvidence) -> WalState:
 
 
 def _db_state(db: DbEvidence, *, in_use: bool) -> DbState:
-    digest = db.status.hash if db.status and not in_use else ""
+    digest = db.known_checked.hash if db.known_checked and not in_use else ""
     return DbState(index=db.consistent_index, revision=db.revision, faults=len(db.faults), hash=digest)
 
 

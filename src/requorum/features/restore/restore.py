@@ -412,7 +412,7 @@ def _plan_at_time(access: ClusterAccess, request: _Request, time: float) -> Plan
 
 def _has_db(access: ClusterAccess, request: _Request) -> bool:
     members = surveys.survey_hosts(access, (), request.powered_off, in_full=False).members
-    return any(member.status or member.sound_db for member in members)
+    return any(member.known_live or member.sound_db for member in members)
 
 
 def _single_file(access: ClusterAccess, text: str) -> str:

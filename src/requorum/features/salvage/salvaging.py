@@ -23,7 +23,16 @@ from requorum.survey.datafiles.files import DataFiles
 from requorum.survey.evidence import backup_order
 from requorum.survey.evidence.bases import Base, Holder, is_damaged, origin_of_db
 from requorum.survey.evidence.codes import NO_DATA_CODES
-from requorum.survey.evidence.model import BaseFit, DbEvidence, MergedWal, SalvagedDb, SnapshotEvidence, Survey, Unknown
+from requorum.survey.evidence.model import (
+    BaseFit,
+    DbEvidence,
+    MergedWal,
+    SalvagedDb,
+    SnapshotEvidence,
+    Survey,
+    Unknown,
+    wal_of,
+)
 from requorum.survey.evidence.salvage import KeySample, SalvageSummary
 from requorum.survey.evidence.wal_timeline import Disk, list_timelines
 from requorum.survey.kubernetes import keys
@@ -66,7 +75,7 @@ def _db_path(holder: Holder) -> str:
         return holder.path
     if holder.readable_db:
         return holder.readable_db.path
-    return f"{holder.layout.snap_dir}/db" if holder.layout else datadir.layout_of(holder.data_dir).db
+    return f"{holder.known_place.snap_dir}/db" if holder.known_place else datadir.layout_of(holder.data_dir).db
 
 
 def _local_db(holder: Holder, files: DataFiles) -> Path:
@@ -91,7 +100,7 @@ def _salvage(holder: Holder, survey: Survey, files: DataFiles, *, disable_auth: 
         raise NothingToSalvage("no key survives in the file")
     summary, last = _summarize(combined, merged, omitted), merged.tail.to_index if merged else db.consistent_index
     disks: list[Disk] = [*survey.members, *survey.wal_copies]
-    if not summary.auth_enabled and any(disk.wal and disk.wal.auth_enabled_at > last for disk in disks):
+    if not summary.auth_enabled and any(wal and wal.auth_enabled_at > last for wal in map(wal_of, disks)):
         summary = replace(summary, auth_enabled=None)
     return SalvagedDb(
         name=holder.name,
@@ -124,7 +133,8 @@ def _write(holder: Holder, survey: Survey, files: DataFiles, *, disable_auth: bo
     disks: list[Disk] = [*survey.members, *survey.wal_copies]
     for disk in disks:
         with contextlib.suppress(Unreadable, NotUnpacked):
-            wals += [files.local_path(files.host(disk.host), disk.wal.wal_dir, wal=True)] if disk.wal else []
+            if wal := wal_of(disk):
+                wals.append(files.local_path(files.host(disk.host), wal.wal_dir, wal=True))
     size, target = primary.stat().st_size, files.workspace().root / "salvaged.db"
     if measure_free_space(target.parent) < (needed := 2 * size + workspace.RESERVE_BYTES):
         raise RequorumError(f"{needed >> 20} MiB must be free in {workspace.directory()}", hint=NO_SPACE_HINT)

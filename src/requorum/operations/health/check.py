@@ -156,7 +156,7 @@ def evaluate(
 
 def _minor_bug_findings(survey: Survey) -> list[Finding]:
     """Return info-level findings for the minor known bugs of each etcd version in use."""
-    running = {member.status.version for member in survey.members if member.status}
+    running = {member.known_live.version for member in survey.members if member.known_live}
     return [
         Finding(
             code="lesser-etcd-bug", level="info", subject="cluster", text=f"etcd {version}: {fault}; fixed in {fixed}"
@@ -203,7 +203,7 @@ def _member_findings(member: MemberEvidence, survey: Survey) -> list[Finding]:
 
     if text := shutdown.restart_warning(member, survey):
         warn("restart-would-fail", "", text)
-    config, layout, db = member.known_config, member.layout, member.readable_db
+    config, layout, db = member.known_config, member.known_place, member.readable_db
     if config and db:
         if 0 < QUOTA_WARNING_RATIO * config.quota < db.total_size:
             warn(
@@ -231,8 +231,8 @@ def _member_findings(member: MemberEvidence, survey: Survey) -> list[Finding]:
             "programs",
             f"a recovery would need etcd binaries from another machine: {member.tools.unknown}",
         )
-    if member.status:
-        version = member.status.version
+    if member.known_live:
+        version = member.known_live.version
         # Bugs in the survey's own etcd version are reported once for the whole cluster.
         if version != survey.etcd_version and (faults := versions.serious_bugs(version)):
             warn(
@@ -240,18 +240,18 @@ def _member_findings(member: MemberEvidence, survey: Survey) -> list[Finding]:
                 "known-faults",
                 f"etcd {version}: {'; '.join(faults)}; upgrade to {versions.fixed_in(version)} or later",
             )
-        if member.status.next_at and config:
+        if member.known_live.next_at and config:
             warn(
                 "config-changed",
                 "endpoint-changed",
-                f"the member responds at {config.endpoint} but is configured for {member.status.next_at}; the "
+                f"the member responds at {config.endpoint} but is configured for {member.known_live.next_at}; the "
                 "configuration may have changed since etcd started",
             )
-        if member.status.learner:
+        if member.known_live.learner:
             warn(
                 "learner",
                 "learner",
-                f"the member is still a learner; run `etcdctl member promote {member.status.member_id:x}` to "
+                f"the member is still a learner; run `etcdctl member promote {member.known_live.member_id:x}` to "
                 "promote it",
             )
     return findings

@@ -62,7 +62,9 @@ def not_serving_findings(survey: Survey, proof: Proof | None) -> Iterator[Findin
     listed = _member_list(survey)
     if warnings and listed:  # the proof also lacks a serving member whose host has no etcdctl
         unchecked = _not_checked(survey, listed)
-        serving_ids = {member.status.member_id for member in survey.members if member.status and member.status.leader}
+        serving_ids = {
+            member.known_live.member_id for member in survey.members if member.known_live and member.known_live.leader
+        }
         down = sorted(
             peer.name or f"{peer.id:x}" for peer in listed if peer.id not in serving_ids and peer not in unchecked
         )
@@ -90,7 +92,7 @@ def _member_list(survey: Survey) -> tuple[Peer, ...]:
 
 
 def _serving_ids(survey: Survey) -> set[int]:
-    return {member.status.member_id for member in survey.members if is_serving_voter(member) and member.status}
+    return {member.known_live.member_id for member in survey.members if is_serving_voter(member) and member.known_live}
 
 
 def _not_checked(survey: Survey, listed: Sequence[Peer]) -> list[Peer]:
@@ -139,7 +141,7 @@ def _membership_mismatch(member: MemberEvidence, listed: Sequence[Peer]) -> str:
 
 def _wrong_process(member: MemberEvidence, listed: Sequence[Peer]) -> str:
     """Describe a different etcd that responds at the member's endpoint, or a removed member that still runs."""
-    status, disk_id = member.status, member.wal.member_id if member.wal else 0
+    status, disk_id = member.known_live, member.known_log.member_id if member.known_log else 0
     if status and disk_id and status.member_id != disk_id:
         return (
             f"the data on disk belongs to member {disk_id:x}, but a different member ({status.member_id:x}) "
@@ -155,7 +157,7 @@ def _wrong_process(member: MemberEvidence, listed: Sequence[Peer]) -> str:
 
 def _wrong_name(member: MemberEvidence, listed: Sequence[Peer]) -> str:
     """Describe a member that is listed under another member's name."""
-    status = member.status
+    status = member.known_live
     own = next((peer for peer in listed if status and status.leader and peer.id == status.member_id), None)
     if own and own.name != member.name and [peer.name for peer in listed].count(own.name) > 1:
         return (
@@ -167,7 +169,7 @@ def _wrong_name(member: MemberEvidence, listed: Sequence[Peer]) -> str:
 
 def _removed_in_db(member: MemberEvidence, listed: Sequence[Peer]) -> str:
     """Describe the removed members that a serving member's db still lists."""
-    status, ids = member.status, {peer.id for peer in listed}
+    status, ids = member.known_live, {peer.id for peer in listed}
     in_db = member.readable_db.peers if member.readable_db and not stale_members(member) else ()
     removed = [f"{peer.name} ({peer.id:x})" for peer in in_db if peer.id not in ids]
     if status and status.leader and removed:
@@ -198,9 +200,9 @@ def _backup_finding(survey: Survey, ids: set[int]) -> Finding:
     neighbors = {
         directory.db
         for member in survey.members
-        if member.leftovers and member.wal
-        for directory in member.leftovers.folders
-        if directory.member_id in ids - {member.wal.member_id}
+        if member.known_around and member.known_log
+        for directory in member.known_around.folders
+        if directory.member_id in ids - {member.known_log.member_id}
     }
     snapshots = [snapshot for snapshot in survey.snapshots if not (snapshot.found and snapshot.path in neighbors)]
     dbs = [(snapshot.sound_db, snapshot.found) for snapshot in snapshots if snapshot.sound_db]

@@ -87,8 +87,8 @@ def check_host(survey: Survey, host: HostEvidence, *, local_binaries: bool) -> I
     yield "settings", "danger", host.fault
     for member in (member for member in survey.members if member.host == host.name):
         yield "settings", "danger", setup_problem(member) or _join(settings.refusal(survey, [member]))
-        if member.layout:
-            yield "data", "danger", _join((member.layout.obstacle, member.layout.remedy))
+        if member.known_place:
+            yield "data", "danger", _join((member.known_place.obstacle, member.known_place.remedy))
         for finding in hidden_data.findings(survey):
             if finding.subject == member.name:
                 yield "data", "danger", _join((finding.text, finding.fix))
@@ -107,12 +107,12 @@ def _check_binaries(survey: Survey, member: MemberEvidence, *, local_binaries: b
         return
     fault = ""
     if member.known_deployment.image:
-        only_in_image = member.binaries is None or member.binaries.in_container
+        only_in_image = member.known_tools is None or member.known_tools.in_container
         if only_in_image and member.known_deployment.sealed_by and not local_binaries:
             fault = "requorum cannot use this container runtime to extract the etcd binaries from the image"
     elif isinstance(member.tools, Unknown) and not local_binaries:
         fault = member.tools.unknown
-    on_other_host = not member.known_deployment.image and any(other.binaries for other in survey.members)
+    on_other_host = not member.known_deployment.image and any(other.known_tools for other in survey.members)
     yield (
         "programs",
         "warning" if on_other_host else "danger",

@@ -74,7 +74,7 @@ def take_sample(host: Connection, member: MemberEvidence, db_in_use: int) -> His
 
     Errors in reading or writing the history file are ignored.
     """
-    if member.status is None or member.known_deployment is None:
+    if member.known_live is None or member.known_deployment is None:
         return History()
     checked_revision.save(member)
     try:
@@ -88,7 +88,7 @@ def take_sample(host: Connection, member: MemberEvidence, db_in_use: int) -> His
     pids = member.known_process.pids if member.known_process else ()
     samples = [Sample(at=time.time(), boot=boot, pids=pids, wall=wall, awake=awake, asleep=asleep, db_in_use=db_in_use)]
     with contextlib.suppress(OSError, RuntimeError):
-        path = state_directory() / "history" / f"{file_key(f'{member.status.cluster_id:x}', member.name)}.json"
+        path = state_directory() / "history" / f"{file_key(f'{member.known_live.cluster_id:x}', member.name)}.json"
         with contextlib.suppress(OSError, ValueError, msgspec.DecodeError):
             samples[:0] = _downsample(decoding.from_json(files.read_file(path), list[Sample]))
         files.make_dir(path.parent)

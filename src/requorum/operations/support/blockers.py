@@ -75,7 +75,11 @@ class Blockers:
 
     def _silent_unlisted(self) -> tuple[str, ...]:
         """Return the members without a listed host that neither this machine nor any host can connect to."""
-        lists = (member.status.members for member in self.survey.members if member.status and member.status.leader)
+        lists = (
+            member.known_live.members
+            for member in self.survey.members
+            if member.known_live and member.known_live.leader
+        )
         peers = names.peers_without_host(self.survey, max(lists, key=len, default=()))
         surveyed = {member.name for member in self.survey.members}
         return tuple(
@@ -197,7 +201,7 @@ class Blockers:
     def kept_runs(self) -> list[tuple[str, LeftoverRun]]:
         """Return a (host, run) pair for each run that has files on a member's host."""
         members = self.survey.members
-        return [(member.host, run) for member in members if member.leftovers for run in member.leftovers.runs]
+        return [(member.host, run) for member in members if member.known_around for run in member.known_around.runs]
 
     def _has_finished_successor(self, run: str) -> bool:
         """Return whether any finished recovery or member replacement started later than ``run``."""

@@ -43,7 +43,7 @@ def _started_data(judged: SurveyAndVerdict) -> Source | None:
     if start is None or judged.verdict.source is None:
         return None
     started = [member for member in judged.survey.members if member.name in start.first]
-    member = max(started, key=lambda member: member.wal.last if member.wal else (0, 0))
+    member = max(started, key=lambda member: member.known_log.last if member.known_log else (0, 0))
     return as_started(member, judged.verdict.source.loss)
 
 
@@ -74,9 +74,9 @@ def _count_here(state: State, entries: merge.Refetched) -> KeyCounts:
 def _count_surveyed_db(source: Source, survey: Survey) -> Kept | None:
     """Return the survey's count of the db alone. It includes the marker of a revision bump, if the db has one."""
     db = None if source.salvage else source_states.surveyed_db(survey, source.host, source.db)
-    if db is None or db.status is None:
+    if db is None or db.known_checked is None:
         return None
-    keys = db.status.live_keys
+    keys = db.known_checked.live_keys
     if source.revision > db.revision:
         return Kept(keys=keys, precision="before-replay") if keys else None
     return Kept(keys=keys, precision="about" if keys else "exact")

@@ -26,8 +26,8 @@ class StoredSettings:
 
     def __init__(self, survey: Survey, cluster_id: int, files: DataFiles) -> None:
         self._files = files
-        members = [it for it in survey.members if it.wal is None or it.wal.cluster_id == cluster_id]
-        self._unread = sorted(members, key=lambda member: member.wal.last if member.wal else (0, 0))
+        members = [it for it in survey.members if it.known_log is None or it.known_log.cluster_id == cluster_id]
+        self._unread = sorted(members, key=lambda member: member.known_log.last if member.known_log else (0, 0))
         self._catalogs: list[Catalog] = []
 
     def _each_catalog(self) -> Iterator[Catalog]:

@@ -43,7 +43,7 @@ def of_live_cluster(survey: Survey, files: DataFiles, revision: int) -> tuple[He
     """Return the leased keys that the cluster served at ``revision``, or None if no member's db shows them."""
     for member in survey.members:
         db = member.sound_db
-        if db and member.status and member.status.leader and files.host(member.host).has_python:
+        if db and member.known_live and member.known_live.leader and files.host(member.host).has_python:
             try:
                 return files.host(member.host).call(leased_keys.read, State(db=db.path, live=True, revision=revision))
             except _ERRORS:

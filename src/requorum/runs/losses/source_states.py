@@ -36,10 +36,10 @@ def read(
         part = next(part for part in source.slices if part.member == name)
         if part.from_copy:
             return files.open(part.host, part.wal_dir), part.wal_dir
-        wal = members[name].wal
+        wal = members[name].known_log
         return files.host(members[name].host), wal.wal_dir if wal else ""
 
-    live = source.member in members and members[source.member].status is not None
+    live = source.member in members and members[source.member].known_live is not None
     state = State(db=source.db, live=live, bump=source.restore_bump, revision=source.revision if cut or live else 0)
     host = _open_db(source, files)
     if not host.has_python:

@@ -89,7 +89,7 @@ class RunStatus:
 
 def member_layouts(survey: Survey) -> list[tuple[str, DiskLayout]]:
     """Return the host and the directories of each member that could be inspected."""
-    return [(member.host, member.layout) for member in survey.members if member.layout]
+    return [(member.host, member.known_place) for member in survey.members if member.known_place]
 
 
 def fences(survey: Survey) -> list[Fence]:

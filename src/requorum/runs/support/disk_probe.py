@@ -150,7 +150,7 @@ def obstacle_to_early_staging(plan: Plan, survey: Survey, connections: Connectio
 
 
 def _can_save_snapshot(plan: Plan, survey: Survey, name: str) -> bool:
-    status = next(member.status for member in survey.members if member.name == name)
+    status = next(member.known_live for member in survey.members if member.name == name)
     if status is None or not status.cluster_id or status.denied:  # etcdctl got no answer
         return False
     return all(reason.code != "credentials-unconfirmed" for reason in reasons_of(plan))
@@ -164,8 +164,8 @@ def space_for_copies(survey: Survey, hosts: tuple[str, ...], *, built: int) -> i
     """
     needed = 2 * built + WAL_FILE_BYTES
     for member in survey.members:
-        if member.host in hosts and member.layout:
-            needed += member.layout.used
+        if member.host in hosts and member.known_place:
+            needed += member.known_place.used
     for snapshot in survey.snapshots:
         if snapshot.host in hosts and snapshot.readable_db and not snapshot.packing:  # otherwise it is already here
             needed += snapshot.readable_db.file_size

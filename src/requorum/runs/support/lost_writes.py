@@ -70,7 +70,7 @@ def _queries(plan: Plan, survey: Survey, records: Kept | None, budget: int) -> I
     common = Query(db="", wal_dir="", revision=revision, kept=records, guarded=guarded, budget=budget)
 
     for member in sorted(members, key=_progress, reverse=True):
-        wal_query = replace(common, wal_dir=member.wal.wal_dir if member.wal else "")
+        wal_query = replace(common, wal_dir=member.known_log.wal_dir if member.known_log else "")
         query: Query | None = None
         if served:
             query = _live_query(wal_query, member, served)
@@ -87,7 +87,7 @@ def _queries(plan: Plan, survey: Survey, records: Kept | None, budget: int) -> I
 
 def _members_of_cluster(survey: Survey, cluster_id: int) -> list[MemberEvidence]:
     """Return the members, except those whose WAL belongs to another cluster."""
-    return [member for member in survey.members if not member.wal or member.wal.cluster_id == cluster_id]
+    return [member for member in survey.members if not member.known_log or member.known_log.cluster_id == cluster_id]
 
 
 def _may_be_restored_from(kept: MemberEvidence, member: MemberEvidence) -> bool:
@@ -95,9 +95,9 @@ def _may_be_restored_from(kept: MemberEvidence, member: MemberEvidence) -> bool:
 
     A restore starts a new WAL, so the point at which the two WALs differ does not show which writes are lost.
     """
-    if not (kept.wal and kept.wal.restored_at and member.wal):
+    if not (kept.known_log and kept.known_log.restored_at and member.known_log):
         return False
-    return kept.wal.cluster_id != member.wal.cluster_id or not member.wal.restored_at
+    return kept.known_log.cluster_id != member.known_log.cluster_id or not member.known_log.restored_at
 
 
 def _timeline_heads(
@@ -114,13 +114,13 @@ def _may_have_rejected_writes(survey: Survey, members: Sequence[MemberEvidence])
     dbs = [member.readable_db for member in members] + [snapshot.readable_db for snapshot in survey.snapshots]
     if any(db.auth_enabled or db.alarms for db in dbs if db):
         return True
-    return any(member.wal.auth_enabled_at for member in members if member.wal)
+    return any(member.known_log.auth_enabled_at for member in members if member.known_log)
 
 
 def _live_query(query: Query, member: MemberEvidence, served: int) -> Query | None:
     """Return the query for a serving member's writes up to revision ``served``, where the plan stopped counting."""
     db = member.sound_db
-    if db and member.status and member.status.leader:
+    if db and member.known_live and member.known_live.leader:
         return replace(query, db=db.path, served=served)
     return None
 
@@ -137,7 +137,7 @@ def _tail_query(query: Query, member: MemberEvidence, index: int) -> Query | Non
     """Return the query for a member's writes after the kept data, which ends at entry ``index`` (-1 if unknown)."""
     if db := _trusted_db(member):
         return replace(query, db=db.path, index=index, applied=db.applied_index)
-    if member.wal and 0 <= index < member.wal.last_index:
+    if member.known_log and 0 <= index < member.known_log.last_index:
         return replace(query, index=index)
     if member.readable_db and not member.sound_db:  # only a damaged db is left to name the lost keys
         return replace(query, db=member.readable_db.path, wal_dir="")
@@ -151,12 +151,12 @@ def _trusted_db(member: MemberEvidence) -> DbEvidence | None:
 
 
 def _progress(member: MemberEvidence) -> tuple[tuple[int, int], int]:
-    return member.wal.last if member.wal else (0, 0), member.sound_db.revision if member.sound_db else 0
+    return member.known_log.last if member.known_log else (0, 0), member.sound_db.revision if member.sound_db else 0
 
 
 def _kept_wal(plan: Plan, survey: Survey) -> tuple[MemberEvidence | None, int]:
     """Return the member whose WAL the plan follows, if any, and the last entry that is kept, or -1."""
-    source, members = plan.source, {member.name: member for member in survey.members if member.wal}
+    source, members = plan.source, {member.name: member for member in survey.members if member.known_log}
     if source is None:
         return next((members[name] for name in plan.highest if name in members), None), -1
     cut = plan.restore and plan.restore.at and plan.restore.at.reaches > source.revision

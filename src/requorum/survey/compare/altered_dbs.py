@@ -27,14 +27,16 @@ def check_against_wals(
     forks: Sequence[Fork],
 ) -> str:
     """Describe a record that differs from its entry in any member's WAL, or return an empty string."""
-    wals = {other.name: (connection_of(other), other.wal.wal_dir) for other in members if other.wal}
-    single_cluster = len({other.wal.cluster_id for other in members if other.wal}) == 1
+    wals = {other.name: (connection_of(other), other.known_log.wal_dir) for other in members if other.known_log}
+    single_cluster = len({other.known_log.cluster_id for other in members if other.known_log}) == 1
     covered = _intact_entries(member)
     entries: tuple[bytes, ...] = ()
     for other in members:
-        if other.wal is None:
+        if other.known_log is None:
             continue
-        shared = min(shared_applied_index(member, db, other, other.wal, single_cluster, forks), db.consistent_index)
+        shared = min(
+            shared_applied_index(member, db, other, other.known_log, single_cluster, forks), db.consistent_index
+        )
         wanted = minus(within(_intact_entries(other), 1, shared), covered)
         slices = [WalSlice(member=other.name, first=gap.first, last=gap.last, why="") for gap in wanted]
         budget = merge.MAX_PEER_WAL_BYTES - sum(map(len, entries))
@@ -63,7 +65,10 @@ def check_against_copies(
     backups = [
         (snapshot, backup)
         for snapshot in snapshots
-        if (backup := snapshot.sound_db) and backup.status and backup.status.trailer and backup.revision > settled
+        if (backup := snapshot.sound_db)
+        and backup.known_checked
+        and backup.known_checked.trailer
+        and backup.revision > settled
     ]
     host, key, all_hashes = connection_of(member), secrets.token_bytes(32), b""
     for snapshot, backup in sorted(backups, key=lambda pair: -pair[1].revision)[:MAX_BACKUPS]:
@@ -75,7 +80,7 @@ def check_against_copies(
             all_hashes += hashes
     damaged = {}
     for other in members:
-        if other.sound_db is None and (other.readable_db or other.wal):
+        if other.sound_db is None and (other.readable_db or other.known_log):
             path = other.readable_db.path if other.readable_db else datadir.layout_of(other.data_dir).db
             with contextlib.suppress(RequorumError):
                 peer = connection_of(other)
@@ -93,8 +98,10 @@ def check_against_copies(
 
 
 def _intact_entries(member: MemberEvidence) -> IndexSet:
-    return union([IndexRange(first=run.first, last=run.last) for run in member.wal.runs]) if member.wal else ()
+    return (
+        union([IndexRange(first=run.first, last=run.last) for run in member.known_log.runs]) if member.known_log else ()
+    )
 
 
 def _wal_dir(member: MemberEvidence) -> str:
-    return member.wal.wal_dir if member.wal else ""
+    return member.known_log.wal_dir if member.known_log else ""

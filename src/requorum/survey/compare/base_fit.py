@@ -142,8 +142,8 @@ def _has_index_of_other_wal(base: Base, timeline: Timeline, members: Sequence[Me
     if owner and timeline.was_left_by(owner):
         return True
     # The operator restored a snapshot by hand and started etcd, but the WAL files that follow it are still there.
-    if owner and owner.wal and owner.wal.unused_since_restore and isinstance(head, WalCopy):
-        runs = tuple(f"{run.path}/" for member in members if member.leftovers for run in member.leftovers.runs)
+    if owner and owner.known_log and owner.known_log.unused_since_restore and isinstance(head, WalCopy):
+        runs = tuple(f"{run.path}/" for member in members if member.known_around for run in member.known_around.runs)
         if head.data_origin != "archive" and not head.path.startswith(runs):
             return True
     # A restore resets the index to the number of members.
@@ -330,14 +330,16 @@ def _describe_origin(
             return "the db and the WAL are from the same data dir"
         if isinstance(disk, WalCopy):
             continue
-        received = [file.path for file in disk.leftovers.files if file.kind == RECEIVED_DB] if disk.leftovers else []
+        received = (
+            [file.path for file in disk.known_around.files if file.kind == RECEIVED_DB] if disk.known_around else []
+        )
         if base.db.path in received and base.host in ("", disk.host):
             return f"{disk.name} received the snapshot from its leader"
         if _continues_db(base, disk, compared, open_path):
             return f"the snapshot continues {disk.name}'s db"
     if all(peer.id != timeline.wal.member_id for peer in base.db.peers):
         return ""  # a run also keeps the dbs of the cluster that it replaced
-    for run in (run for member in members if member.leftovers for run in member.leftovers.runs):
+    for run in (run for member in members if member.known_around for run in member.known_around.runs):
         if base.db.path.startswith(f"{run.path}/") and run.rebuilt_cluster_id == timeline.wal.cluster_id:
             return f"the snapshot was saved by run {run.run}, which created this cluster"
     if not base.packing or base.packing.cluster_id != f"{timeline.wal.cluster_id:x}":
@@ -368,9 +370,11 @@ def _was_in_use(timeline: Timeline, moment: int, open_path: OpenPath) -> bool:
     if isinstance(timeline.head, WalCopy):
         return False  # its files may be dated by the copy
     members = [disk for disk in timeline.disks if isinstance(disk, MemberEvidence)]
-    starts = [start.timestamp() for disk in members if disk.wal and (start := parse_time(disk.wal.first_start))]
+    starts = [
+        start.timestamp() for disk in members if disk.known_log and (start := parse_time(disk.known_log.first_start))
+    ]
     # A data dir that was put in place later may be a copy from an earlier incarnation.
-    placed = [disk.leftovers.created for disk in members if disk.leftovers and disk.leftovers.created]
+    placed = [disk.known_around.created for disk in members if disk.known_around and disk.known_around.created]
     if not (starts and placed):
         return False
     try:
@@ -394,9 +398,9 @@ def _last_written(member: MemberEvidence, open_path: OpenPath) -> float:
 def _continues_db(base: Base, member: MemberEvidence, compared: Sequence[Comparison], open_path: OpenPath) -> bool:
     """Return whether a snapshot has all of a member's records, and a revision that its later index can explain."""
     db = member.sound_db
-    if db is None or (db.alignment and db.alignment.kind not in ("records", "beyond")):
+    if db is None or (db.known_footing and db.known_footing.kind not in ("records", "beyond")):
         return False
-    if member.wal and member.wal.restored_at and db.alignment is None:
+    if member.known_log and member.known_log.restored_at and db.known_footing is None:
         return False  # a db without writes since its restore also matches backups of the abandoned timeline
     if not 0 <= base.db.revision - db.revision <= base.db.applied_index - db.applied_index:
         return False

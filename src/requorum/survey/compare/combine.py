@@ -115,8 +115,8 @@ def _may_be_current(timeline: Timeline, members: Sequence[MemberEvidence]) -> bo
     head = timeline.head
     if not isinstance(head, WalCopy):
         return True
-    runs = [run.path for member in members if member.leftovers for run in member.leftovers.runs]
-    return not any(member.wal for member in members) and not any(head.path.startswith(f"{run}/") for run in runs)
+    runs = [run.path for member in members if member.known_around for run in member.known_around.runs]
+    return not any(member.known_log for member in members) and not any(head.path.startswith(f"{run}/") for run in runs)
 
 
 def _assume_restores(
@@ -139,9 +139,9 @@ def _assume_restores(
     ends = [plan.to_index for plan in own_plans if plan.base is None or plan.base.name not in doubtful]
     ends += [fit.index for _, fit in fitted if fit.confirmed]
     ends += [
-        disk.replay.to_index
+        disk.known_tail.to_index
         for disk in timeline.disks
-        if isinstance(disk, MemberEvidence) and disk.sound_db and disk.replay
+        if isinstance(disk, MemberEvidence) and disk.sound_db and disk.known_tail
     ]
     slices = timeline.slices_after(timeline.restored_at)
     leads_further = bool(slices) and slices[-1].last > max(ends, default=0)
@@ -189,10 +189,10 @@ def _is_uncompared(base: Base, compared: Sequence[Comparison]) -> bool:
 def _is_complete(timeline: Timeline, plans: Sequence[MergePlan], outvoted: Sequence[str]) -> bool:
     """Return whether the timeline's last entry can be reached from an empty store or a db that matches its own WAL."""
     trusted = {
-        disk.name: disk.replay
+        disk.name: disk.known_tail
         for disk in timeline.disks
         if isinstance(disk, MemberEvidence) and disk.name not in (*outvoted, *timeline.former_members)
-        if disk.sound_db and disk.sound_db.alignment and disk.sound_db.alignment.kind == "records"
+        if disk.sound_db and disk.sound_db.known_footing and disk.sound_db.known_footing.kind == "records"
     }
     ends = [(replay.to_term, replay.to_index) for replay in trusted.values() if replay]
     ends += [

@@ -36,7 +36,7 @@ def align_dbs_ahead_of_wal(
 
 def _is_aligned(member: MemberEvidence) -> bool:
     db = member.sound_db
-    return db is not None and db.alignment is not None and db.alignment.kind in ("records", "moved", "beyond")
+    return db is not None and db.known_footing is not None and db.known_footing.kind in ("records", "moved", "beyond")
 
 
 def _align_restored_db(
@@ -47,11 +47,11 @@ def _align_restored_db(
     if db is None or db.consistent_index != len(db.peers) or not connection_of(member).has_python:
         return member
     for other in members:
-        wal = other.wal
+        wal = other.known_log
         if wal is None or other is member or wal.restored_at == 0 or wal.last_index <= db.consistent_index:
             continue
-        ran = member.wal is not None and member.wal.last_index > db.consistent_index
-        if ran and member.wal and member.wal.cluster_id != wal.cluster_id:
+        ran = member.known_log is not None and member.known_log.last_index > db.consistent_index
+        if ran and member.known_log and member.known_log.cluster_id != wal.cluster_id:
             continue
         if any(peer.id == wal.member_id for peer in db.peers) and (other.sound_db or ran):
             continue  # this may be the db that the WAL began with, and clients may have repeated its last writes
@@ -68,30 +68,30 @@ def _align_db(
     connection_of: Callable[[MemberEvidence], Connection],
     forks: Sequence[Fork],
 ) -> MemberEvidence:
-    db, own_wal = member.readable_db, member.wal
-    if db is None or db.alignment is None or own_wal is None:
+    db, own_wal = member.readable_db, member.known_log
+    if db is None or db.known_footing is None or own_wal is None:
         return member
-    if db.alignment.kind != "beyond" or not connection_of(member).has_python:
+    if db.known_footing.kind != "beyond" or not connection_of(member).has_python:
         return member
     longer = [
-        (other, other.wal)
+        (other, other.known_log)
         for other in members
-        if other.wal
-        and other.wal.cluster_id == own_wal.cluster_id
-        and other.wal.last_index > own_wal.last_index
+        if other.known_log
+        and other.known_log.cluster_id == own_wal.cluster_id
+        and other.known_log.last_index > own_wal.last_index
         and not find_fork_point(member, other, forks)
     ]
     if not longer:
         return member
     other, _ = max(longer, key=lambda pair: pair[1].last)
-    return _align_with(member, other, max(db.alignment.index - 4 * CONCLUSIVE_MATCHES, 1), connection_of)
+    return _align_with(member, other, max(db.known_footing.index - 4 * CONCLUSIVE_MATCHES, 1), connection_of)
 
 
 def _align_with(
     member: MemberEvidence, other: MemberEvidence, first: int, connection_of: Callable[[MemberEvidence], Connection]
 ) -> MemberEvidence:
     """Return ``member`` with the applied index that the entries of ``other`` show, from entry ``first`` on."""
-    db, wal = member.readable_db, other.wal
+    db, wal = member.readable_db, other.known_log
     assert db
     assert wal
     first = _contiguous_start(wal, first)

@@ -58,7 +58,7 @@ def compare_all(
     Without ``in_full``, check only that the members have the same revision at the same raft index. Comparisons that
     cover fewer than two dbs are omitted.
     """
-    clusters = sorted({member.wal.cluster_id for member in members if member.wal})
+    clusters = sorted({member.known_log.cluster_id for member in members if member.known_log})
     comparisons: list[Comparison] = []
     for cluster in clusters or [0]:
         # A member without a WAL has no cluster id, so it is included only if there is a single cluster.
@@ -106,7 +106,9 @@ def with_provenance(
                 same_timeline = [other for other in members if _may_share_timeline(member, other, comparisons, forks)]
                 member = _check_against_wals(member, db, same_timeline, connection_of, forks)
                 db = member.sound_db or db
-                if not db.of_its_log and (db.alignment is None or db.alignment.kind in ("records", "start", "beyond")):
+                if not db.of_its_log and (
+                    db.known_footing is None or db.known_footing.kind in ("records", "start", "beyond")
+                ):
                     why = altered_dbs.check_against_wals(member, db, same_timeline, connection_of, forks)
                     why = why or altered_dbs.check_against_copies(
                         member,
@@ -146,23 +148,25 @@ def _may_share_timeline(
 
 def _was_removed(member: MemberEvidence, members: Sequence[MemberEvidence]) -> bool:
     """Return whether this member is missing from the latest membership in a more up-to-date WAL of the same cluster."""
-    own_wal = member.wal
+    own_wal = member.known_log
     if own_wal is None:
         return False
     return any(
-        own_wal.member_id not in (*other.wal.voter_sets[-1].voters, *other.wal.voter_sets[-1].learners)
+        own_wal.member_id not in (*other.known_log.voter_sets[-1].voters, *other.known_log.voter_sets[-1].learners)
         for other in members
-        if other.wal and other.wal.cluster_id == own_wal.cluster_id
-        if other.wal.voter_sets and other.wal.last > own_wal.last
+        if other.known_log and other.known_log.cluster_id == own_wal.cluster_id
+        if other.known_log.voter_sets and other.known_log.last > own_wal.last
     )
 
 
 def _wal_wrote_newer_records(member: MemberEvidence, db: DbEvidence, settled: int, connection_of: ConnectionOf) -> bool:
     """Return whether all db records after revision ``settled`` match entries in the member's WAL."""
-    if settled < 2 or member.wal is None:  # revision 1 is the empty store, so no other db has confirmed any record
+    if (
+        settled < 2 or member.known_log is None
+    ):  # revision 1 is the empty store, so no other db has confirmed any record
         return False
     try:
-        return connection_of(member).call(data_dir.written_since, db.path, member.wal.wal_dir, settled)
+        return connection_of(member).call(data_dir.written_since, db.path, member.known_log.wal_dir, settled)
     except RequorumError:
         return False
 
@@ -174,8 +178,8 @@ def _check_against_wals(
     connection_of: ConnectionOf,
     forks: Sequence[Fork],
 ) -> MemberEvidence:
-    alignment_kind = db.alignment.kind if db.alignment else ""
-    wal = member.wal
+    alignment_kind = db.known_footing.kind if db.known_footing else ""
+    wal = member.known_log
     try:
         fetched, shared_index = _fetch_peer_wal(member, db, members, connection_of, forks)
         if wal is None and not fetched:
@@ -221,20 +225,21 @@ def _fetch_peer_wal(
     if no such WAL covers more than the member's own, or if the entries exceed ``merge.MAX_PEER_WAL_BYTES``. Raises
     RequorumError if an entry is unreadable.
     """
-    own_wal = member.wal
+    own_wal = member.known_log
     if own_wal is not None and own_wal.restored_at:
         return (), 0  # a restored store was not empty at entry 1
     own_end = _complete_up_to(own_wal) if own_wal is not None else 0
-    single_cluster = len({other.wal.cluster_id for other in members if other.wal}) == 1
+    single_cluster = len({other.known_log.cluster_id for other in members if other.known_log}) == 1
     best, wal, best_index = None, None, own_end
     for other in members if own_end < db.consistent_index else ():
         # Every incarnation has the same bootstrap entries, so a blank WAL does not show that this store began empty.
-        if other.wal and not other.wal.blank and _complete_up_to(other.wal) > own_end:
+        if other.known_log and not other.known_log.blank and _complete_up_to(other.known_log) > own_end:
             shared = min(
-                shared_applied_index(member, db, other, other.wal, single_cluster, forks), _complete_up_to(other.wal)
+                shared_applied_index(member, db, other, other.known_log, single_cluster, forks),
+                _complete_up_to(other.known_log),
             )
             if shared > best_index:
-                best, wal, best_index = other, other.wal, shared
+                best, wal, best_index = other, other.known_log, shared
     if best is None or wal is None:
         return (), 0
     wal_slice = WalSlice(member=best.name, first=1, last=_complete_up_to(wal), why="")
@@ -261,7 +266,7 @@ def _settled_revision(member: MemberEvidence, db: DbEvidence, comparisons: Seque
     This is the highest revision at which the db was compared with other dbs and most of the compared dbs agreed. If the
     db is already known to contradict its WAL, return its current revision so that the check is skipped.
     """
-    if db.alignment and db.alignment.kind not in _UNCORRECTED_ALIGNMENTS:
+    if db.known_footing and db.known_footing.kind not in _UNCORRECTED_ALIGNMENTS:
         return db.revision
     revision = 0
     for comparison in comparisons:
@@ -277,7 +282,7 @@ def _compare_records(members: Sequence[MemberEvidence], connection_of: Connectio
 
     A db takes part in a comparison if it has reached that revision and was not compacted past it.
     """
-    dbs = {member.name: db for member in members if (db := member.sound_db) and db.status}
+    dbs = {member.name: db for member in members if (db := member.sound_db) and db.known_checked}
     restored = {
         member_restore_revision(member, count_bootstrap_entries(members)) for member in members if member.name in dbs
     }
@@ -308,7 +313,7 @@ def _snapshot_pairs(
     db = snapshot.sound_db
     if db is None or not host.has_python:
         return []
-    snapshot_file = DbFile(snapshot.name, host, db, lacks_checksum=not (db.status and db.status.trailer))
+    snapshot_file = DbFile(snapshot.name, host, db, lacks_checksum=not (db.known_checked and db.known_checked.trailer))
     files = sorted(_db_files(members, connection_of), key=lambda file: -file.db.revision)
     return [(file, snapshot_file, min(file.db.revision, db.revision)) for file in files]
 
@@ -320,11 +325,13 @@ def _restore_pairs(members: Sequence[MemberEvidence], connection_of: ConnectionO
     """
     initial_members = count_bootstrap_entries(members)
     for restored in members:
-        db, wal, host = restored.readable_db, restored.wal, connection_of(restored)
+        db, wal, host = restored.readable_db, restored.known_log, connection_of(restored)
         revision = member_restore_revision(restored, initial_members)
         if revision < 2 or db is None or wal is None or not host.has_python:
             continue
-        others = [member for member in members if member.wal and member.wal.cluster_id not in (0, wal.cluster_id)]
+        others = [
+            member for member in members if member.known_log and member.known_log.cluster_id not in (0, wal.cluster_id)
+        ]
         for file in _db_files(others, connection_of):
             yield file, DbFile(restored.name, host, db), min(revision, file.db.revision)
 
@@ -391,7 +398,9 @@ def _compare_revisions(members: Sequence[MemberEvidence]) -> list[Comparison]:
     member is compared only with dbs that have the same applied index as its own.
     """
     rows = [
-        (member.name, member.readable_db, member.replay) for member in members if member.readable_db and member.replay
+        (member.name, member.readable_db, member.known_tail)
+        for member in members
+        if member.readable_db and member.known_tail
     ]
     exact = [row for row in rows if not row[2].doubts]
     last = max((db.applied_index for _, db, _ in exact), default=0)
@@ -406,9 +415,11 @@ def _compare_revisions(members: Sequence[MemberEvidence]) -> list[Comparison]:
 def _revision_after(
     members: Sequence[MemberEvidence], index: int, rows: Sequence[tuple[str, DbEvidence, ReplayResult]]
 ) -> Comparison:
-    term = max((member.wal.term_at(index) for member in members if member.wal), default=0)
+    term = max((member.known_log.term_at(index) for member in members if member.known_log), default=0)
     # By raft's log matching property, the same term at an index implies the same entries up to it.
-    agreeing = {member.name for member in members if term and member.wal and member.wal.term_at(index) == term}
+    agreeing = {
+        member.name for member in members if term and member.known_log and member.known_log.term_at(index) == term
+    }
     return Comparison.revisions(
         index,
         tuple(
@@ -421,11 +432,11 @@ def _revision_after(
 
 def _index_is_trusted(db: DbEvidence) -> bool:
     """Return True unless there is evidence that the db's consistent index is wrong."""
-    kind = db.alignment.kind if db.alignment else ""
+    kind = db.known_footing.kind if db.known_footing else ""
     return db.applied_index == db.consistent_index and kind in ("", "records", "start")
 
 
 def _cluster_id(member: MemberEvidence, clusters: Sequence[int]) -> int:
-    if member.wal:
-        return member.wal.cluster_id
+    if member.known_log:
+        return member.known_log.cluster_id
     return clusters[0] if len(clusters) == 1 else 0

@@ -37,7 +37,7 @@ def verify_outliers(members: Sequence[MemberEvidence], connection_of: Connection
 
 def _verify(member: MemberEvidence, members: Sequence[MemberEvidence], connection_of: ConnectionOf) -> MemberEvidence:
     db = _stopped_db(member, connection_of)
-    if db is None or db.status or not _is_outlier(member, db, members):
+    if db is None or db.known_checked or not _is_outlier(member, db, members):
         return member
     try:
         full = connection_of(member).call(data_dir.read_snapshot, db.path, member.host, in_full=True).readable_db
@@ -62,12 +62,14 @@ def mark_reapplied(
 
     Next to a live cluster, every stopped db is checked. Otherwise, only those that differ or have no WAL are.
     """
-    live = any(member.status and member.status.leader for member in members)
+    live = any(member.known_live and member.known_live.leader for member in members)
     differing = {result.member for comparison in compared if not comparison.agreed for result in comparison.stands}
     marked = []
     for member in members:
         db = _stopped_db(member, connection_of)
-        suspect = db and (live or member.wal is None or member.name in differing or _is_outlier(member, db, members))
+        suspect = db and (
+            live or member.known_log is None or member.name in differing or _is_outlier(member, db, members)
+        )
         if db and suspect and (found := _find_reapplied(member, db, members, connection_of, forks)):
             why = f"entries were applied twice, which added at least {format_count(found.revisions, 'revision')}"
             member = replace(
@@ -83,19 +85,21 @@ def without_reapplied(members: Sequence[MemberEvidence], forks: Sequence[Fork]) 
         member
         for member in members
         if not (member.readable_db and member.readable_db.reapplied)
-        or (member.wal and not any(wals_overlap(member, other, forks) for other in members if other is not member))
+        or (
+            member.known_log and not any(wals_overlap(member, other, forks) for other in members if other is not member)
+        )
     ]
 
 
 def _stopped_db(member: MemberEvidence, connection_of: ConnectionOf) -> DbEvidence | None:
-    running = member.status or (member.known_process and member.known_process.running)
+    running = member.known_live or (member.known_process and member.known_process.running)
     return member.sound_db if member.sound_db and not running and connection_of(member).has_python else None
 
 
 def _peers(member: MemberEvidence, db: DbEvidence, members: Sequence[MemberEvidence]) -> list[MemberEvidence]:
     """Return the other members that the db lists."""
     ids = {peer.id for peer in db.peers}
-    return [other for other in members if other is not member and other.wal and other.wal.member_id in ids]
+    return [other for other in members if other is not member and other.known_log and other.known_log.member_id in ids]
 
 
 def _is_outlier(member: MemberEvidence, db: DbEvidence, members: Sequence[MemberEvidence]) -> bool:
@@ -121,13 +125,15 @@ def _find_reapplied(
     """
     if db.applied_index > db.consistent_index:
         return None  # the entries after the consistent index explain the surplus
-    peers = sorted(_peers(member, db, members), key=lambda other: other.wal.last if other.wal else (0, 0), reverse=True)
+    peers = sorted(
+        _peers(member, db, members), key=lambda other: other.known_log.last if other.known_log else (0, 0), reverse=True
+    )
     holders = [member, *peers]
-    if member.wal and member.wal.restored_at:
+    if member.known_log and member.known_log.restored_at:
         same_log = [peer for peer in peers if wals_overlap(member, peer, forks)]
-        holders = [*(peer for peer in same_log if peer.wal and peer.wal.restored_at == 0), *holders]
+        holders = [*(peer for peer in same_log if peer.known_log and peer.known_log.restored_at == 0), *holders]
     for holder in holders:
-        wal = holder.wal
+        wal = holder.known_log
         if wal and (entries := _entries_around(wal, db)):
             break
     else:

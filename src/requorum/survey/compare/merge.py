@@ -21,7 +21,7 @@ from requorum.survey.compare import recorded
 from requorum.survey.datafiles.files import as_archive
 from requorum.survey.datafiles.workspace import UnpackedConnection
 from requorum.survey.evidence.merge_plan import MergePlan
-from requorum.survey.evidence.model import IndexRange, MergedWal, ReplayResult, Unknown, WalSlice
+from requorum.survey.evidence.model import IndexRange, MergedWal, ReplayResult, Unknown, WalSlice, wal_of
 from requorum.survey.evidence.ranges import count, union, within
 from requorum.survey.evidence.wal_timeline import Disk
 from requorum.survey.readers import data_dir, wal
@@ -55,7 +55,8 @@ def locator(disks: Sequence[Disk], open_path: OpenPath) -> WalLocator:
 
     def locate_wal(name: str) -> tuple[Connection, str]:
         disk = _find_disk(disks, name)
-        wal_dir = disk.wal.wal_dir if disk.wal else ""
+        wal = wal_of(disk)
+        wal_dir = wal.wal_dir if wal else ""
         return open_path(disk.host, wal_dir), wal_dir
 
     return locate_wal
@@ -176,7 +177,7 @@ def _find_disk(disks: Sequence[Disk], name: str) -> Disk:
 def _simulate_replay(plan: MergePlan, locate_wal: WalLocator, open_path: OpenPath) -> ReplayResult | None:
     """Simulate replaying a merged WAL, on the host that has the db. Return None if the simulation cannot run."""
     base = plan.base
-    if base and base.member and not base.db.status:
+    if base and base.member and not base.db.known_checked:
         return None
     local = base.member if base else plan.follows
     own_ranges = tuple((wal_slice.first, wal_slice.last) for wal_slice in plan.slices if wal_slice.member == local)
@@ -237,7 +238,7 @@ def _estimate_replay(plan: MergePlan, disks: Sequence[Disk]) -> ReplayResult:
     """
     writes = union()
     for wal_slice in plan.slices:
-        member_wal = _find_disk(disks, wal_slice.member).wal
+        member_wal = wal_of(_find_disk(disks, wal_slice.member))
         assert member_wal
         classified = within(member_wal.possible_writes, wal_slice.first, wal_slice.last)
         unclassified = within(

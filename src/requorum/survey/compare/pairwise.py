@@ -68,7 +68,7 @@ class LiveDb:
         """Hash the keys that the running member had at ``revision``. Return the hashes and whether they cover every
         key.
         """
-        config, binaries = self.member.known_config, self.member.binaries
+        config, binaries = self.member.known_config, self.member.known_tools
         if config is None or binaries is None:
             raise RequorumError(f"{self.name} cannot be queried: its configuration or its etcdctl was not found")
         db = self.member.readable_db
@@ -178,8 +178,8 @@ def _candidates(survey: Survey, trusted: Collection[str], files: DataFiles) -> l
     candidates: list[tuple[int, DbFile | LiveDb]] = []
     for member in survey.members:
         host = files.host(member.host)
-        if member.status and member.status.leader:
-            candidates.append((member.status.revision, LiveDb(member.name, host, member, like_file=True)))
+        if member.known_live and member.known_live.leader:
+            candidates.append((member.known_live.revision, LiveDb(member.name, host, member, like_file=True)))
         elif member.name in trusted and (db := member.sound_db):
             candidates.append((db.revision, DbFile(member.name, host, db)))
     return candidates

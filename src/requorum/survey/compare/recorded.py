@@ -60,5 +60,5 @@ def _has_later_data(disk: Disk, plan: MergePlan) -> bool:
     assert plan.base
     if not isinstance(disk, MemberEvidence):
         return False
-    db, wal = disk.readable_db, disk.wal
+    db, wal = disk.readable_db, disk.known_log
     return bool((db and db.revision > plan.base.db.revision) or (wal and wal.last_index > plan.from_index))

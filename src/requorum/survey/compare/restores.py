@@ -29,12 +29,12 @@ def add_writes_since_restore(
 
     If all disks belong to the same cluster, return ``members`` unchanged.
     """
-    clusters = {member.wal.cluster_id for member in members if member.wal}
+    clusters = {member.known_log.cluster_id for member in members if member.known_log}
     return [_add_writes(member, connection_of(member)) for member in members] if len(clusters - {0}) > 1 else members
 
 
 def _add_writes(member: MemberEvidence, connection: Connection) -> MemberEvidence:
-    wal, db = member.wal, member.sound_db
+    wal, db = member.known_log, member.sound_db
     if wal is None or db is None or not wal.restored_at or not connection.has_python:
         return member
     if wal.last_index - wal.restored_at > MAX_ENTRIES:
@@ -66,7 +66,7 @@ def add_initial_revisions(
 
 
 def _add_initial_revision(member: MemberEvidence, connection: Connection) -> MemberEvidence:
-    wal, db = member.wal, member.sound_db
+    wal, db = member.known_log, member.sound_db
     if wal is None or db is None or not wal.restored_at or not connection.has_python:
         return member
     if wal.last_index - wal.restored_at > MAX_ENTRIES_FOR_ORIGIN:

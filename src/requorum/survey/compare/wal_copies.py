@@ -16,7 +16,15 @@ from requorum.hosts.parallel import parallel_map
 from requorum.survey.compare.merge import OpenPath
 from requorum.survey.datafiles.files import as_archive
 from requorum.survey.evidence.leftovers import CUT_OFF_LOG, FOREIGN, STRAY_WAL, LeftoverDir
-from requorum.survey.evidence.model import IndexRange, LogEvidence, MemberEvidence, SnapshotEvidence, WalCopy, known
+from requorum.survey.evidence.model import (
+    IndexRange,
+    LogEvidence,
+    MemberEvidence,
+    SnapshotEvidence,
+    WalCopy,
+    known,
+    wal_of,
+)
 from requorum.survey.evidence.wal_timeline import Disk
 from requorum.survey.readers import bases, data_dir
 from requorum.survey.readers import wal as wal_reader
@@ -42,7 +50,7 @@ def read_all(
     ``key`` must be the key with which the members' entries were hashed.
     """
 
-    in_use = {Location(_host_of(member), member.wal.wal_dir) for member in members if member.wal}
+    in_use = {Location(_host_of(member), member.known_log.wal_dir) for member in members if member.known_log}
     locations = [place for place in dict.fromkeys(_locations(members, snapshots, only_ahead)) if place not in in_use]
     found = parallel_map(lambda place: read_one(place, open_path, key), locations, limit=MAX_PARALLEL_READS)
     copies = [*itertools.islice(filter(None, found), MAX_COPIES)]
@@ -92,38 +100,40 @@ def _locations(
         )
         if snapshot.wal_dir and (place.data_origin == "archive" or not (snapshot.found and only_ahead)):
             yield place
-    wals = [member.wal for member in members if member.wal]
+    wals = [member.known_log for member in members if member.known_log]
     last = max((wal.last for wal in wals), default=(0, 0))
     for member in members:
-        if member.leftovers is None:
+        if member.known_around is None:
             continue
         paths = [
             os.path.join(directory.path, wal_dir)
-            for directory in member.leftovers.folders
+            for directory in member.known_around.folders
             if _is_of_cluster(directory, members)
             if not only_ahead or (directory.last_term, directory.last_index) > last
             for wal_dir in ("wal", "member/wal")
         ]
         paths += [
             file.path.rstrip("/")
-            for file in member.leftovers.files
+            for file in member.known_around.files
             if file.kind == FOREIGN and _RENAMED_WAL_DIR.search(file.path)
         ]
         if not only_ahead:
-            paths += [file.path for file in member.leftovers.files if file.kind == CUT_OFF_LOG]
+            paths += [file.path for file in member.known_around.files if file.kind == CUT_OFF_LOG]
             paths += [
                 os.path.join(run.path, name if name.endswith("-wal") else f"{name}/member/wal")
-                for run in reversed(member.leftovers.runs)
+                for run in reversed(member.known_around.runs)
                 for name in run.holds
                 if not (wals and name.startswith("rolled-back"))  # the operator discarded those writes
             ]
         yield from (Location(_host_of(member), path, "set-aside") for path in paths)
-        yield from (Location(_host_of(member), file.path) for file in member.leftovers.files if file.kind == STRAY_WAL)
+        yield from (
+            Location(_host_of(member), file.path) for file in member.known_around.files if file.kind == STRAY_WAL
+        )
 
 
 def _is_of_cluster(directory: LeftoverDir, members: Sequence[MemberEvidence]) -> bool:
     """Return whether a directory has the members' cluster ID or, if their WALs are no guide, one of their IDs or peer URLs."""
-    wals = [member.wal for member in members if member.wal]
+    wals = [member.known_log for member in members if member.known_log]
     if any(wal.cluster_id == directory.cluster_id for wal in wals):
         return True
     without_flags = len(members) > 1 and all(wal.restored_at == 1 for wal in wals)
@@ -139,12 +149,13 @@ def _is_of_cluster(directory: LeftoverDir, members: Sequence[MemberEvidence]) ->
 
 def _agree(copy: WalCopy, other: Disk, open_path: OpenPath, key: bytes) -> bool:
     """Return whether two WALs overlap, and have the same contents wherever they have the same index and term."""
-    if other.wal is None or other.wal.cluster_id != copy.wal.cluster_id:
+    theirs = wal_of(other)
+    if theirs is None or theirs.cluster_id != copy.wal.cluster_id:
         return False
     ranges = tuple(
         (max(own.first, entries.first), min(own.last, entries.last))
         for own in copy.wal.runs
-        for entries in other.wal.runs
+        for entries in theirs.runs
         if own.term == entries.term and own.first <= entries.last and entries.first <= own.last
     )
     if max((last for _, last in ranges), default=0) <= len(copy.wal.founders) + _ELECTION_ENTRIES:
@@ -152,7 +163,7 @@ def _agree(copy: WalCopy, other: Disk, open_path: OpenPath, key: bytes) -> bool:
     try:
         own_sums, other_sums = (
             _hash_sums(open_path(host, wal.wal_dir), wal.wal_dir, key, ranges)
-            for host, wal in ((copy.host, copy.wal), (other.host, other.wal))
+            for host, wal in ((copy.host, copy.wal), (other.host, theirs))
         )
     except (RequorumError, OSError):
         return False

@@ -31,11 +31,11 @@ def find_forks(members: Sequence[MemberEvidence], connection_of: ConnectionOf) -
 
     Fixed blocks would not work, because members retain different ranges.
     """
-    clusters = sorted({member.wal.cluster_id for member in members if member.wal})
+    clusters = sorted({member.known_log.cluster_id for member in members if member.known_log})
     fork_points: list[Fork] = []
     for cluster in clusters:
         fork_points += _find_forks_in(
-            [member for member in members if member.wal and member.wal.cluster_id == cluster],
+            [member for member in members if member.known_log and member.known_log.cluster_id == cluster],
             connection_of,
         )
     return tuple(fork_points)
@@ -76,8 +76,8 @@ def _shared_ranges(group: Sequence[MemberEvidence]) -> list[tuple[int, int, int,
 
 
 def _wal_of(member: MemberEvidence) -> LogEvidence:
-    assert member.wal
-    return member.wal
+    assert member.known_log
+    return member.known_log
 
 
 def _hash_sums(holders: Sequence[MemberEvidence], ranges: Sequence[Range], connection_of: ConnectionOf) -> _Sums:
@@ -145,7 +145,7 @@ def _live_pairs(
     serving = [
         (status.revision, member.name, member)
         for member in members
-        if (status := member.status) and status.leader and not status.learner
+        if (status := member.known_live) and status.leader and not status.learner
     ]
     if not serving:
         return
@@ -177,11 +177,11 @@ def _stopped_pairs(
         if member is newest or file.db.revision > reference.db.revision or wals_overlap(member, newest, forks):
             continue
         # Between different clusters, a WAL that shows how its cluster began is better evidence than the records.
-        wal = newest.wal
-        if wal and wal.restored_at is not None and member.wal and member.wal.cluster_id != wal.cluster_id:
+        wal = newest.known_log
+        if wal and wal.restored_at is not None and member.known_log and member.known_log.cluster_id != wal.cluster_id:
             continue
         yield file, reference
 
 
 def _was_restored(member: MemberEvidence) -> bool:
-    return bool(member.wal and member.wal.restored_at)
+    return bool(member.known_log and member.known_log.restored_at)

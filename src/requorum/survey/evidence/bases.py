@@ -42,7 +42,7 @@ class Base:
     @property
     def has_checksum(self) -> bool:
         """Whether the db is a saved snapshot that ends with its checksum."""
-        return self.db.status.trailer if self.db.status and not self.member else self.db.saved_snapshot
+        return self.db.known_checked.trailer if self.db.known_checked and not self.member else self.db.saved_snapshot
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -76,8 +76,8 @@ class KnownRestore:
         """Return whether a base is the restored snapshot. A hash also identifies a copy in another place."""
         if self.revision not in (0, base.db.revision):
             return False
-        if self.hash and base.db.status:
-            return base.db.status.hash == self.hash
+        if self.hash and base.db.known_checked:
+            return base.db.known_checked.hash == self.hash
         return (base.host, base.db.path) == (self.host, self.path)
 
 
@@ -114,7 +114,7 @@ def is_damaged(holder: Holder) -> bool:
     db = holder.db
     if not isinstance(db, DbEvidence):
         return db.code in ("invalid", "io-error")
-    return any(fault.kind != "trailer" for fault in db.faults) or bool(db.status and db.status.gaps)
+    return any(fault.kind != "trailer" for fault in db.faults) or bool(db.known_checked and db.known_checked.gaps)
 
 
 def list_damaged(survey: Survey) -> list[Holder]:

@@ -26,8 +26,8 @@ def progress_of(db: DbEvidence) -> Progress:
 
 def of_members(members: Sequence[MemberEvidence], counted: Sequence[MemberEvidence]) -> ClusterIdentity:
     """Return the identity that the configuration of ``members`` and the files of the ``counted`` ones show."""
-    wals = [member.wal for member in counted if member.wal and member.wal.cluster_id]
-    statuses = [member.status for member in counted if member.status]
+    wals = [member.known_log for member in counted if member.known_log and member.known_log.cluster_id]
+    statuses = [member.known_live for member in counted if member.known_live]
     peers = [peer for member in counted if member.readable_db for peer in member.readable_db.peers]
     peers += [peer for wal in wals for peer in wal.peers]
     member_ids = {peer.id for peer in peers} | {wal.member_id for wal in wals}
@@ -45,9 +45,9 @@ def of_members(members: Sequence[MemberEvidence], counted: Sequence[MemberEviden
 def has_data(members: Sequence[MemberEvidence]) -> bool:
     """Return whether any member has, or may have, a write. New hosts have none, even after a bootstrap."""
     for member in members:
-        if member.status and member.status.revision > 1:
+        if member.known_live and member.known_live.revision > 1:
             return True
-        if member.wal and member.wal.possible_writes:
+        if member.known_log and member.known_log.possible_writes:
             return True
         if isinstance(member.db, Unknown):
             if member.data_dir and member.db.code not in NO_DATA_CODES:

@@ -30,7 +30,7 @@ def members_without_etcd(survey: Survey) -> list[MemberEvidence]:
 
 def state_of(member: MemberEvidence) -> MemberState:
     """Return a member's state, whatever its deployment."""
-    if member.status is None and isinstance(member.db, Unknown) and member.db.code == "denied":
+    if member.known_live is None and isinstance(member.db, Unknown) and member.db.code == "denied":
         return state_from(member.name, member.db)  # this user cannot see which process has the files open
     return state_from(member.name, member.live)
 
@@ -59,7 +59,9 @@ def may_have_quorum(survey: Survey, *, count_unlisted: bool) -> bool:
     listed = len(survey.members) + len(survey.powered_off)
     # Each member counts by its own membership: after --force-new-cluster, one member is a quorum.
     for member in not_down or survey.members:
-        voters = len(member.wal.voter_sets[-1].voters) if member.wal and member.wal.voter_sets else listed
+        voters = (
+            len(member.known_log.voter_sets[-1].voters) if member.known_log and member.known_log.voter_sets else listed
+        )
         unlisted = max(voters - listed, 0) if count_unlisted else 0
         if 2 * (len(not_down) + unlisted) > voters:
             return True

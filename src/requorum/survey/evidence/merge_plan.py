@@ -52,8 +52,10 @@ def plan_merges(
     A removed member is not a source of its own, so a plan that uses its db is always kept, along with the best one
     that does not.
     """
-    db_only = [member for member in members if member.wal is None or is_restored_backup(member)]
-    one_cluster = len({member.wal.cluster_id for member in members if member.wal and member not in db_only}) == 1
+    db_only = [member for member in members if member.known_log is None or is_restored_backup(member)]
+    one_cluster = (
+        len({member.known_log.cluster_id for member in members if member.known_log and member not in db_only}) == 1
+    )
     plans = []
     for timeline in list_timelines(members, forks, copies):
         if isinstance(timeline.head, WalCopy):
@@ -114,7 +116,7 @@ def plan_from_fit(timeline: Timeline, base: Base, fit: BaseFit) -> MergePlan | N
 
 
 def _best_plan(timeline: Timeline, bases: Sequence[Base]) -> MergePlan | None:
-    unaltered = [base for base in bases if not (base.db.alignment and base.db.alignment.kind == "altered")]
+    unaltered = [base for base in bases if not (base.db.known_footing and base.db.known_footing.kind == "altered")]
     return _furthest_plan(timeline, unaltered) or _furthest_plan(timeline, bases)
 
 
@@ -131,7 +133,7 @@ def _is_usable(db: DbEvidence, timeline: Timeline) -> bool:
 
     An unknown or unreliable term is treated as a match.
     """
-    if not db.sound or (db.alignment and db.alignment.kind in _UNUSABLE_ALIGNMENTS):
+    if not db.sound or (db.known_footing and db.known_footing.kind in _UNUSABLE_ALIGNMENTS):
         return False
     if db.applied_index != db.consistent_index:
         return True  # the stored index and term are known to be wrong, and the db was aligned by its records instead

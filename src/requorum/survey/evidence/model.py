@@ -220,12 +220,12 @@ class DbEvidence:
     lacks_records: bool = False
 
     @property
-    def status(self) -> DbStatus | None:
+    def known_checked(self) -> DbStatus | None:
         """The hash and key counts, or None if the db was not read in full."""
         return known(self.checked)
 
     @property
-    def alignment(self) -> WalAlignment | None:
+    def known_footing(self) -> WalAlignment | None:
         """The position in the WAL that corresponds to the db's latest data, or None if it is unknown."""
         return known(self.footing)
 
@@ -451,6 +451,11 @@ class WalCopy:
         return f"{self.host}:{self.path}" if self.host else self.path
 
 
+def wal_of(holder: MemberEvidence | WalCopy) -> LogEvidence | None:
+    """Return the WAL of a member or a copy, or None if it could not be read."""
+    return holder.wal if isinstance(holder, WalCopy) else holder.known_log
+
+
 @dataclass(frozen=True, slots=True, kw_only=True)
 class MergedWal:
     """A WAL assembled from slices, and the result of replaying it.
@@ -511,7 +516,9 @@ class LiveEvidence:
 class MemberEvidence:
     """The evidence from one member's disk, process and host.
 
-    A field is :class:`Unknown` if it could not be collected. The corresponding property returns None in that case.
+    A field is :class:`Unknown` if it could not be collected. ``known_FIELD`` is None in that case. The fields'
+    names are those of Survey/v1: ``log`` is the WAL, ``tail`` its replay, ``live`` the running member's status,
+    ``place`` its directories, ``around`` the leftovers beside them, and ``tools`` etcd's binaries.
 
     - ``hindrance``: what prevents the member from running, other than its own files.
     - ``ending``: how its etcd last ended, or None if that was not read.
@@ -569,7 +576,7 @@ class MemberEvidence:
     """The last revision above 1 that `requorum check` on this machine saw on the member, or 0."""
 
     @property
-    def wal(self) -> LogEvidence | None:
+    def known_log(self) -> LogEvidence | None:
         """The WAL, or None if it could not be read."""
         return known(self.log)
 
@@ -581,7 +588,7 @@ class MemberEvidence:
     @property
     def bad_page(self) -> str:
         """Why the running member will crash, or an empty string."""
-        return self.status.bad_page if self.status else ""
+        return self.known_live.bad_page if self.known_live else ""
 
     @property
     def readable_db(self) -> DbEvidence | None:
@@ -595,12 +602,12 @@ class MemberEvidence:
         return db if db and db.sound else None
 
     @property
-    def replay(self) -> ReplayResult | None:
+    def known_tail(self) -> ReplayResult | None:
         """The result of replaying the WAL onto the db, or None if it is unknown."""
         return known(self.tail)
 
     @property
-    def status(self) -> LiveEvidence | None:
+    def known_live(self) -> LiveEvidence | None:
         """The status that the running member reported, or None if it did not respond."""
         return known(self.live)
 
@@ -620,17 +627,17 @@ class MemberEvidence:
         return known(self.process)
 
     @property
-    def layout(self) -> DiskLayout | None:
+    def known_place(self) -> DiskLayout | None:
         """The directories and their free space, or None if they are unknown."""
         return known(self.place)
 
     @property
-    def leftovers(self) -> Leftovers | None:
+    def known_around(self) -> Leftovers | None:
         """The stray files in and next to the data dir, or None if it was not scanned."""
         return known(self.around)
 
     @property
-    def binaries(self) -> Binaries | None:
+    def known_tools(self) -> Binaries | None:
         """The etcd binaries for this member, or None if none were found."""
         return known(self.tools)
 

@@ -28,7 +28,7 @@ def member_rebuild_records(member: MemberEvidence) -> tuple[LeftoverRun, ...]:
     Look first for a run that recorded the member's current cluster ID. If there is none, look for a run whose revision
     bump ended at the db's last revision.
     """
-    db, wal = member.readable_db, member.wal
+    db, wal = member.readable_db, member.known_log
     marker = db.last_revision if db and db.bumped else 0
     verified = cluster_rebuild_records([member], wal.cluster_id if wal else 0)
     return verified or tuple(run for run in _runs(member) if marker and run.bumped_to == marker)
@@ -61,4 +61,4 @@ def format_max_writes(count: int) -> str:
 
 
 def _runs(member: MemberEvidence) -> Iterator[LeftoverRun]:
-    yield from member.leftovers.runs if member.leftovers else ()
+    yield from member.known_around.runs if member.known_around else ()

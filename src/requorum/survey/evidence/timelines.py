@@ -30,17 +30,17 @@ def known_commit(member: MemberEvidence) -> int:
 
     The evidence is the WAL's checksummed commit index, or db records that match the WAL's entries.
     """
-    wal, db = member.wal, member.sound_db
+    wal, db = member.known_log, member.sound_db
     if wal is None:
         return 0
     commit = min(wal.commit, wal.end_index)
-    if db and db.alignment:
-        if db.alignment.kind in ("records", "start"):
-            commit = max(commit, min(db.consistent_index, wal.last_index), db.alignment.index)
-        elif db.alignment.kind == "beyond":
-            commit = max(commit, wal.last_index + db.alignment.extra)
-        elif db.alignment.kind in ("moved", "unclear"):
-            commit = max(commit, db.alignment.index)
+    if db and db.known_footing:
+        if db.known_footing.kind in ("records", "start"):
+            commit = max(commit, min(db.consistent_index, wal.last_index), db.known_footing.index)
+        elif db.known_footing.kind == "beyond":
+            commit = max(commit, wal.last_index + db.known_footing.extra)
+        elif db.known_footing.kind in ("moved", "unclear"):
+            commit = max(commit, db.known_footing.index)
     return commit
 
 
@@ -50,7 +50,7 @@ def member_restore_revision(member: MemberEvidence, bootstrap_entries: int = 0) 
     The bound is the db's revision minus the maximum number of writes since the restore. If the WAL is unavailable,
     every applied entry after the first ``bootstrap_entries`` is assumed to be a write.
     """
-    wal, db = member.wal, member.readable_db
+    wal, db = member.known_log, member.readable_db
     if wal is None and db and db.sound and db.consistent_index:
         max_writes = max(
             db.consistent_index - bootstrap_entries, db.applied_index - bootstrap_entries, 0
@@ -75,9 +75,9 @@ def highest_revision(member: MemberEvidence) -> int:
     index, revision = 0, 1
     if db := member.sound_db:
         index, revision = db.applied_index, db.revision
-        if member.replay:
-            index, revision = member.replay.to_index, max(revision, member.replay.revision)
-    return revision + (max_writes_from(member.wal, index + 1) if member.wal else 0)
+        if member.known_tail:
+            index, revision = member.known_tail.to_index, max(revision, member.known_tail.revision)
+    return revision + (max_writes_from(member.known_log, index + 1) if member.known_log else 0)
 
 
 def max_writes_from(wal: LogEvidence, first: int) -> int:
@@ -93,13 +93,13 @@ def wiped_after_restore(members: Sequence[MemberEvidence]) -> set[str]:
     Their WALs match the start of the cluster's, but their dbs lack the restored data. The result is empty if any member
     that began empty may have been part of the quorum.
     """
-    wals = {member.name: member.wal for member in members if member.wal}
+    wals = {member.name: member.known_log for member in members if member.known_log}
     commit = max((wal.commit for wal in wals.values() if wal.restored_at and wal.commit > wal.restored_at), default=0)
     empty = {name for name, wal in wals.items() if wal.restored_at == 0}
     unused = {
         member.name
         for member in members
-        if member.wal and member.wal.blank and member.wal.last_index < commit
+        if member.known_log and member.known_log.blank and member.known_log.last_index < commit
         if member.readable_db is None or member.readable_db.revision < 2
     }
     return empty if empty <= unused else set()
@@ -110,7 +110,7 @@ def count_bootstrap_entries(members: Sequence[MemberEvidence]) -> int:
 
     etcd writes one such entry for each initial member when it creates a cluster.
     """
-    return max((len(member.wal.founders) for member in members if member.wal), default=0)
+    return max((len(member.known_log.founders) for member in members if member.known_log), default=0)
 
 
 def wals_overlap(member: MemberEvidence, other: MemberEvidence, forks: Sequence[Fork]) -> bool:
@@ -118,22 +118,22 @@ def wals_overlap(member: MemberEvidence, other: MemberEvidence, forks: Sequence[
 
     If so, they also share all earlier entries.
     """
-    if member.wal is None or other.wal is None:
+    if member.known_log is None or other.known_log is None:
         return False
     before_fork = (find_fork_point(member, other, forks) or 1 << 62) - 1
-    return member.wal.cluster_id == other.wal.cluster_id and any(
+    return member.known_log.cluster_id == other.known_log.cluster_id and any(
         own_entries.term == other_entries.term
         and max(own_entries.first, other_entries.first) <= min(own_entries.last, other_entries.last, before_fork)
-        for own_entries in member.wal.runs
-        for other_entries in other.wal.runs
+        for own_entries in member.known_log.runs
+        for other_entries in other.known_log.runs
     )
 
 
 def find_fork_point(member: MemberEvidence, other: MemberEvidence, forks: Sequence[Fork]) -> int:
     """Return the first index at which two members' WALs are known to differ in term or contents, or 0."""
-    if member.wal is None or other.wal is None:
+    if member.known_log is None or other.known_log is None:
         return 0
-    indexes = [_first_term_mismatch(_known_terms(member, member.wal), _known_terms(other, other.wal))]
+    indexes = [_first_term_mismatch(_known_terms(member, member.known_log), _known_terms(other, other.known_log))]
     for fork in forks:
         own_groups = [position for position, group in enumerate(fork.groups) if member.name in group]
         other_groups = [position for position, group in enumerate(fork.groups) if other.name in group]
@@ -156,12 +156,12 @@ def shared_applied_index(
     Return 0 if the members belong to different clusters or timelines. A member without a WAL has no cluster ID, so it
     is assumed to be in the same cluster only if ``single_cluster`` is set.
     """
-    if member.wal:
-        if member.wal.cluster_id != wal.cluster_id or find_fork_point(other, member, forks):
+    if member.known_log:
+        if member.known_log.cluster_id != wal.cluster_id or find_fork_point(other, member, forks):
             return 0
         shared_ends = [
             min(own_entries.last, other_entries.last)
-            for own_entries in member.wal.runs
+            for own_entries in member.known_log.runs
             for other_entries in wal.runs
             if own_entries.term == other_entries.term
             and max(own_entries.first, other_entries.first) <= min(own_entries.last, other_entries.last)
@@ -179,12 +179,12 @@ def _known_terms(member: MemberEvidence, wal: LogEvidence) -> tuple[TermRange, .
     That entry is added only if the db's records match the rest of the WAL.
     """
     db = member.sound_db
-    if db is None or not db.term or db.alignment is None:
+    if db is None or not db.term or db.known_footing is None:
         return wal.runs
     index = db.applied_index
     in_wal = any(entries.first <= index <= entries.last for entries in wal.runs)
     if (
-        db.alignment.kind not in ("records", "beyond")
+        db.known_footing.kind not in ("records", "beyond")
         or in_wal
         or index <= max((entries.last for entries in wal.runs if entries.term > db.term), default=0)
     ):
@@ -222,10 +222,10 @@ def share_term_after_fork(member: MemberEvidence, other: MemberEvidence, forks: 
     fork = find_fork_point(member, other, forks)
     if not fork:
         return False
-    assert member.wal
-    assert other.wal
+    assert member.known_log
+    assert other.known_log
     own_terms, other_terms = (
-        {entries.term for entries in wal.runs if entries.last >= fork} for wal in (member.wal, other.wal)
+        {entries.term for entries in wal.runs if entries.last >= fork} for wal in (member.known_log, other.known_log)
     )
     return bool(own_terms & other_terms)
 
@@ -257,7 +257,7 @@ def timeline_heads(members: Sequence[MemberEvidence], forks: Sequence[Fork]) -> 
 
     The heads are sorted from most to least up to date.
     """
-    with_wals = [member for member in members if member.wal]
+    with_wals = [member for member in members if member.known_log]
     with_wals.sort(key=lambda member: (_last_entry(member), known_commit(member)), reverse=True)
     head_members: list[MemberEvidence] = []
     for member in with_wals:
@@ -267,8 +267,8 @@ def timeline_heads(members: Sequence[MemberEvidence], forks: Sequence[Fork]) -> 
 
 
 def _last_entry(member: MemberEvidence) -> tuple[int, int]:
-    assert member.wal
-    return member.wal.last
+    assert member.known_log
+    return member.known_log.last
 
 
 def is_restored_backup(member: MemberEvidence) -> bool:
@@ -276,10 +276,12 @@ def is_restored_backup(member: MemberEvidence) -> bool:
 
     Its db is then a base for that WAL, whichever cluster ID the restore gave it.
     """
-    db, wal = member.sound_db, member.wal
-    if db is None or wal is None or db.alignment is None:
+    db, wal = member.sound_db, member.known_log
+    if db is None or wal is None or db.known_footing is None:
         return False
-    return db.alignment.kind == "moved" and wal.restored_at == wal.last_index == db.consistent_index < db.applied_index
+    return (
+        db.known_footing.kind == "moved" and wal.restored_at == wal.last_index == db.consistent_index < db.applied_index
+    )
 
 
 def was_just_bootstrapped(members: Sequence[MemberEvidence]) -> bool:
@@ -289,9 +291,9 @@ def was_just_bootstrapped(members: Sequence[MemberEvidence]) -> bool:
     reinstallation looks the same, so a cluster that has been in use for longer is taken to be the intended one.
     """
     ages = [
-        member.clock - member.leftovers.created
+        member.clock - member.known_around.created
         for member in members
-        if member.wal and member.clock and member.leftovers and member.leftovers.created
+        if member.known_log and member.clock and member.known_around and member.known_around.created
     ]
-    bootstrapped = any(member.wal and member.wal.restored_at == 0 for member in members)
+    bootstrapped = any(member.known_log and member.known_log.restored_at == 0 for member in members)
     return bootstrapped and bool(ages) and max(ages) < _WEEK_SECONDS

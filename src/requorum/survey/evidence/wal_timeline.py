@@ -14,7 +14,16 @@ An entry that neither property covers is used only if its term fits between its 
 from collections.abc import Iterable, Sequence
 from dataclasses import dataclass, replace
 
-from requorum.survey.evidence.model import Fork, IndexRange, LogEvidence, MemberEvidence, TermRange, WalCopy, WalSlice
+from requorum.survey.evidence.model import (
+    Fork,
+    IndexRange,
+    LogEvidence,
+    MemberEvidence,
+    TermRange,
+    WalCopy,
+    WalSlice,
+    wal_of,
+)
 from requorum.survey.evidence.ranges import minus
 from requorum.survey.evidence.timelines import find_fork_point, is_on_timeline, timeline_heads
 
@@ -78,9 +87,9 @@ class Timeline:
         voters = (
             {*self.wal.voter_sets[-1].voters} if self.wal.voter_sets else {_wal(disk).member_id for disk in self.disks}
         )
-        if member.wal and member not in self.disks and member.wal.cluster_id == self.wal.cluster_id:
-            own = member.wal.voter_sets[-1].voters if member.wal.voter_sets else ()
-            if own == (member.wal.member_id,):
+        if member.known_log and member not in self.disks and member.known_log.cluster_id == self.wal.cluster_id:
+            own = member.known_log.voter_sets[-1].voters if member.known_log.voter_sets else ()
+            if own == (member.known_log.member_id,):
                 return True
         # A db that had applied entries which the flag discarded skips some of the removals, so one is enough.
         return member.sound_db is not None and not voters.isdisjoint(member.sound_db.removed)
@@ -140,8 +149,8 @@ def list_timelines(
 ) -> list[Timeline]:
     """Return the members' timelines, followed by one for each WAL copy that has entries beyond them."""
     groups: list[tuple[Disk, list[Disk]]] = []
-    for cluster in sorted({member.wal.cluster_id for member in members if member.wal}):
-        group = [member for member in members if member.wal and member.wal.cluster_id == cluster]
+    for cluster in sorted({member.known_log.cluster_id for member in members if member.known_log}):
+        group = [member for member in members if member.known_log and member.known_log.cluster_id == cluster]
         for head in _heads(group, forks):
             on_timeline = [member for member in group if is_on_timeline(member, head, forks)]
             agreeing = [copy for copy in copies if _joins(copy, head, on_timeline)]
@@ -156,10 +165,10 @@ def list_timelines(
 
 def ends_at_archive(member: MemberEvidence, copy: WalCopy) -> bool:
     """Return whether a member's WAL ends just before a part of the WAL archive. No shared entry proves that they join."""
-    if member.wal is None or copy.data_origin != "archive" or member.wal.cluster_id != copy.wal.cluster_id:
+    if member.known_log is None or copy.data_origin != "archive" or member.known_log.cluster_id != copy.wal.cluster_id:
         return False
     first = copy.wal.runs[0]
-    return member.wal.last_index + 1 == first.first and member.wal.last_term <= first.term
+    return member.known_log.last_index + 1 == first.first and member.known_log.last_term <= first.term
 
 
 def _build_timeline(
@@ -171,10 +180,10 @@ def _build_timeline(
         rivals = [member for member in members if ends_at_archive(member, head)]
     segments = _reconstruct_wal(head, [*(disk for disk in disks if disk is not head), *rivals])
     for member in members:
-        if member in disks or isinstance(head, WalCopy) or not member.wal:
+        if member in disks or isinstance(head, WalCopy) or not member.known_log:
             continue
-        fork = find_fork_point(member, head, forks) if member.wal.cluster_id == _wal(head).cluster_id else 0
-        before = [replace(run, last=min(run.last, fork - 1)) for run in member.wal.runs if run.first < fork]
+        fork = find_fork_point(member, head, forks) if member.known_log.cluster_id == _wal(head).cluster_id else 0
+        before = [replace(run, last=min(run.last, fork - 1)) for run in member.known_log.runs if run.first < fork]
         index = last_shared_index(before, _wal(head).runs)
         reason = f"matches the most up-to-date WAL until the two diverge at entry {fork}"
         if index and (fillers := _new_segments(member, segments, 1, index, reason)):
@@ -196,7 +205,7 @@ def _heads(members: Sequence[MemberEvidence], forks: Sequence[Fork]) -> list[Mem
 
 def _maybe_removed(members: Sequence[MemberEvidence]) -> set[str]:
     """Return the names of the members that are missing from a member list at least as recent as their own."""
-    latest = [member.wal.voter_sets[-1] for member in members if member.wal and member.wal.voter_sets]
+    latest = [member.known_log.voter_sets[-1] for member in members if member.known_log and member.known_log.voter_sets]
     return {
         member.name
         for member in members
@@ -209,7 +218,9 @@ def _maybe_removed(members: Sequence[MemberEvidence]) -> set[str]:
 def _joins(copy: WalCopy, head: Disk, members: Sequence[MemberEvidence]) -> bool:
     """Return whether a copy agrees with ``head``, or with every member that it overlaps. Members purge at their own pace."""
     overlapping = {
-        member.name for member in members if member.wal and last_shared_index(copy.wal.runs, member.wal.runs)
+        member.name
+        for member in members
+        if member.known_log and last_shared_index(copy.wal.runs, member.known_log.runs)
     }
     return head.name in copy.agrees_with or bool(overlapping and overlapping <= {*copy.agrees_with})
 
@@ -244,8 +255,9 @@ def _supersedes(head: Disk, copy: WalCopy) -> bool:
 
 
 def _wal(disk: Disk) -> LogEvidence:
-    assert disk.wal
-    return disk.wal
+    wal = wal_of(disk)
+    assert wal
+    return wal
 
 
 def _term_at(segments: Iterable[_Segment | TermRange], index: int) -> int:
@@ -354,11 +366,12 @@ def _prefer_local_entries(base: Disk, segments: Sequence[_Segment]) -> list[_Seg
 
     This reduces transfers between hosts.
     """
-    if base.wal is None:
+    wal = wal_of(base)
+    if wal is None:
         return list(segments)
     proven = [segment for segment in segments if segment.proven]
-    index = last_shared_index(base.wal.runs, proven)
-    if not index or _contradicts(base.wal.runs, proven, index):
+    index = last_shared_index(wal.runs, proven)
+    if not index or _contradicts(wal.runs, proven, index):
         return list(segments)
     reason = f"matches the most up-to-date WAL: entry {index} has the same term in both"
     local = _new_segments(base, [], 1, index, reason)

@@ -17,16 +17,16 @@ from requorum.survey.evidence.model import MemberEvidence
 
 def with_acknowledged(members: Sequence[MemberEvidence], connections: Connections) -> list[MemberEvidence]:
     """Return the members, with ``acknowledged`` set for those that do not respond while others have a leader."""
-    serving = [member for member in members if member.status and member.status.leader]
-    if not serving or all(member.status or not member.wal for member in members):
+    serving = [member for member in members if member.known_live and member.known_live.leader]
+    if not serving or all(member.known_live or not member.known_log for member in members):
         return list(members)
-    leaders = [it for it in serving if it.status and it.status.leader == it.status.member_id] or serving
+    leaders = [it for it in serving if it.known_live and it.known_live.leader == it.known_live.member_id] or serving
     progress = {
         member_id: index for it in leaders for member_id, index in _read_progress(connections[it.host], it).items()
     }
     return [
-        replace(member, acknowledged=max(progress.get(member.wal.member_id, 0), _index_in_panic(member)))
-        if member.wal and not member.status
+        replace(member, acknowledged=max(progress.get(member.known_log.member_id, 0), _index_in_panic(member)))
+        if member.known_log and not member.known_live
         else member
         for member in members
     ]

@@ -19,12 +19,12 @@ def _path(config: MemberConfig) -> Path:
 
 def save(member: MemberEvidence) -> None:
     """Record a running member's revision, unless the member is empty. Errors are ignored."""
-    if member.known_config is None or member.status is None or member.status.revision <= 1:
+    if member.known_config is None or member.known_live is None or member.known_live.revision <= 1:
         return
     with contextlib.suppress(OSError, RuntimeError):
         path = _path(member.known_config)
         files.make_dir(path.parent)
-        replace_file(path, f"{member.status.revision}\n".encode())
+        replace_file(path, f"{member.known_live.revision}\n".encode())
 
 
 def read(config: MemberConfig) -> int:

@@ -57,7 +57,7 @@ def _is_deployed(member: MemberEvidence) -> bool:
 
 def _find(connection: Connection, spec: AnySpec, member: MemberEvidence, *, search: bool) -> Installation | None:
     settings = [getattr(spec, key) for key in spec.keys]
-    for path in (*settings, member.data_dir, member.layout.data_dir if member.layout else ""):
+    for path in (*settings, member.data_dir, member.known_place.data_dir if member.known_place else ""):
         if path.startswith("/") and (owner := detect.owner_of(connection, Path(path), supervised=spec.supervised)):
             return owner
     for name, unit in detect.UNITS.items():

@@ -14,10 +14,10 @@ def with_ending(connection: Connection, member: MemberEvidence, deployment: Depl
     running = member.known_process is not None and member.known_process.running
     try:
         ending = kinds.driver_for(deployment).read_ending(connection, deployment, running)
-        if member.status and (not ending.looping or _failed_at_once(ending)):  # a successful start has followed
+        if member.known_live and (not ending.looping or _failed_at_once(ending)):  # a successful start has followed
             ending = Ending(restarts=ending.restarts, probes=ending.probes, log_command=ending.log_command)
         # A run restarts a member that has no leader, so whatever would stop it afterward matters as well.
-        steady = bool(member.status and member.status.leader) and not ending.looping
+        steady = bool(member.known_live and member.known_live.leader) and not ending.looping
         if running and not steady:
             ending = kinds.with_probes(connection, deployment, ending)
             member = _with_outdated_urls(connection, member, deployment)

@@ -65,7 +65,7 @@ def drop_member_dirs(members: Sequence[MemberEvidence]) -> list[MemberEvidence]:
     data_dirs = {(member.host, directory) for member in members for directory in _own_dirs(member)}
     filtered = []
     for member in members:
-        if scan_result := member.leftovers:
+        if scan_result := member.known_around:
             remaining = tuple(
                 directory for directory in scan_result.folders if (member.host, directory.path) not in data_dirs
             )
@@ -75,20 +75,20 @@ def drop_member_dirs(members: Sequence[MemberEvidence]) -> list[MemberEvidence]:
 
 
 def _own_dirs(member: MemberEvidence) -> tuple[str, ...]:
-    path = member.layout.data_dir if member.layout else member.data_dir
+    path = member.known_place.data_dir if member.known_place else member.data_dir
     return path, f"{path}/member"
 
 
 def may_be_in_use(member: MemberEvidence, path: str) -> bool:
     """Return whether a running etcd has a file open in the directory of ``path``, and so may be writing to ``path``."""
-    if member.leftovers is None:
+    if member.known_around is None:
         return False
-    return any(os.path.dirname(file.path) == os.path.dirname(path) for file in member.leftovers.held)
+    return any(os.path.dirname(file.path) == os.path.dirname(path) for file in member.known_around.held)
 
 
 def dbs(member: MemberEvidence) -> dict[str, LeftoverFile | LeftoverDir]:
     """Return the leftover dbs in and next to a member's data dir, by path. Those of other volumes are only offered."""
-    scan_result = member.leftovers or Leftovers()
+    scan_result = member.known_around or Leftovers()
     return {
         **{file.path: file for file in scan_result.files if file.kind in (DB, RECEIVED_DB)},
         **{directory.db: directory for directory in scan_result.folders if directory.db and not directory.origin},

@@ -42,10 +42,10 @@ def examine(
 def is_starting(connection: Connection, member: MemberEvidence) -> bool:
     """Return whether a member that was not serving has started or found a leader since it was read, or just started."""
     config, before = member.known_config, member.known_process
-    if config is None or before is None or (member.status and member.status.leader):
+    if config is None or before is None or (member.known_live and member.known_live.leader):
         return False
     try:
-        measured = known(health.read_metrics(connection, config)) if member.status else None
+        measured = known(health.read_metrics(connection, config)) if member.known_live else None
         if measured and status.from_metrics(measured).leader:  # it was asked during an election
             return True
         now = read_process(connection, config)

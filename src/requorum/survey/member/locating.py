@@ -155,7 +155,9 @@ def search_data_dirs(connection: Connection) -> tuple[str, ...]:
 
 def may_lack_a_host(members: Sequence[MemberEvidence]) -> bool:
     """Return whether a member was not found, or does not vote while another does, as after an unfinished join."""
-    votes = [bool(member.status and member.status.leader and not member.status.learner) for member in members]
+    votes = [
+        bool(member.known_live and member.known_live.leader and not member.known_live.learner) for member in members
+    ]
     return not all(member.known_config for member in members) or (any(votes) and not all(votes))
 
 

@@ -68,7 +68,7 @@ def _examine(host: Connection, evidence: HostEvidence, members: Sequence[MemberE
         facts = _with_runtime(host, node, facts, images, stopped)
     if etcd is None:  # otherwise the member's own evidence has these
         facts = replace(facts, faults=(*facts.faults, *_stopped_daemons(host, node)))
-    has_leader = any(member.status and member.status.leader for member in members)
+    has_leader = any(member.known_live and member.known_live.leader for member in members)
     if has_leader and not node.unit.fenced_by:
         server = running.get(API_SERVER)
         facts = _with_control_plane(host, node, facts, evidence, down, Launch(argv=server.words) if server else None)

@@ -11,13 +11,15 @@ from requorum.survey.evidence.model import MemberEvidence, Peer
 
 def recorded(member: MemberEvidence) -> tuple[str, ...]:
     """Return the member's own peer URLs, as recorded in its WAL and db."""
-    own = (peer for peer in listed_peers(member) if member.wal and peer.id == member.wal.member_id)
+    own = (peer for peer in listed_peers(member) if member.known_log and peer.id == member.known_log.member_id)
     return tuple(dict.fromkeys(url for peer in own for url in peer.peer_urls))
 
 
 def listed_peers(member: MemberEvidence) -> tuple[Peer, ...]:
     """Return the members that a member's WAL and db list."""
-    return *(member.wal.peers if member.wal else ()), *(member.readable_db.peers if member.readable_db else ())
+    return *(member.known_log.peers if member.known_log else ()), *(
+        member.readable_db.peers if member.readable_db else ()
+    )
 
 
 def among_others(member: MemberEvidence, members: Sequence[MemberEvidence], host: Connection) -> MemberEvidence:

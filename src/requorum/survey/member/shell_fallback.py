@@ -359,7 +359,7 @@ def read_snapshot(host: Shell, path: str, name: str, *, in_full: bool) -> Snapsh
     with private_dirs.create("requorum-read-") as temp_dir:
         db = _read_db(host, path, temp_dir / "db", in_full=in_full)
     # Only a saved snapshot is known not to change during the transfer.
-    if in_full and isinstance(db, DbEvidence) and db.saved_snapshot and db.status is None:
+    if in_full and isinstance(db, DbEvidence) and db.saved_snapshot and db.known_checked is None:
         db = _verified_in_memory(host, db)
     return SnapshotEvidence(path=path, host=name, db=db)
 

@@ -33,9 +33,9 @@ def _locations(host: Connection, layout: DiskLayout, config: MemberConfig) -> li
 
 def with_records(host: Connection, member: MemberEvidence) -> MemberEvidence:
     """Return the member with the shutdown records from its host and from this machine."""
-    if member.layout is None or member.known_config is None:
+    if member.known_place is None or member.known_config is None:
         return member
-    host_record, local_record = (_read(*copy) for copy in _locations(host, member.layout, member.known_config))
+    host_record, local_record = (_read(*copy) for copy in _locations(host, member.known_place, member.known_config))
     return replace(member, power_off=host_record, power_off_here=local_record)
 
 

@@ -186,27 +186,29 @@ def with_hashes(
     All hashes are taken at the lowest revision among those voters. Comparing the hashes reveals members whose data has
     diverged, which a health check does not detect.
     """
-    serving = [member for member in members if member.status and member.status.leader and not member.status.learner]
-    queried = [member for member in serving if member.known_config and member.binaries and not member.bad_page]
+    serving = [
+        member for member in members if member.known_live and member.known_live.leader and not member.known_live.learner
+    ]
+    queried = [member for member in serving if member.known_config and member.known_tools and not member.bad_page]
     if len(queried) < 2:
         return list(members)
-    revision = min(member.status.revision for member in queried if member.status)
+    revision = min(member.known_live.revision for member in queried if member.known_live)
     results = parallel_map(lambda member: _with_hash(connection_of(member), member, revision), queried)
     return [replace(member, live=results[queried.index(member)]) if member in queried else member for member in members]
 
 
 def _with_hash(connection: Connection, member: MemberEvidence, revision: int) -> LiveEvidence:
     assert member.known_config
-    assert member.binaries
-    assert member.status
-    endpoint = Endpoint(host=connection, binaries=member.binaries, config=member.known_config)
+    assert member.known_tools
+    assert member.known_live
+    endpoint = Endpoint(host=connection, binaries=member.known_tools, config=member.known_config)
     try:
         response = endpoint.json(["endpoint", "hashkv", "--rev", str(revision)], HASH_SECONDS)[0]["HashKV"]
         digest = (
             f"{int(response['hash']):x} revision {revision}, compacted at {int(response.get('compact_revision', 0))}"
         )
     except Denied as err:
-        return replace(member.status, denied=err.message)
+        return replace(member.known_live, denied=err.message)
     except (RequorumError, commands.ProgramError, KeyError, IndexError, TypeError, ValueError):
-        return member.status
-    return replace(member.status, hash=digest)
+        return member.known_live
+    return replace(member.known_live, hash=digest)

@@ -25,9 +25,13 @@ class Disks:
     @classmethod
     def of(cls, members: Sequence[MemberEvidence]) -> "Disks":
         """Summarize the surveyed members."""
-        clusters = Counter(member.wal.cluster_id for member in members if member.wal and member.wal.cluster_id)
+        clusters = Counter(
+            member.known_log.cluster_id for member in members if member.known_log and member.known_log.cluster_id
+        )
         cluster_id = clusters.most_common(1)[0][0] if clusters else 0
-        own = tuple(member for member in members if not member.wal or member.wal.cluster_id in (0, cluster_id))
+        own = tuple(
+            member for member in members if not member.known_log or member.known_log.cluster_id in (0, cluster_id)
+        )
         return cls(members=own, identity=identity.of_members(members, own))
 
     @property
@@ -38,7 +42,7 @@ class Disks:
     @property
     def wals(self) -> list[LogEvidence]:
         """The readable WALs."""
-        return [member.wal for member in self.members if member.wal]
+        return [member.known_log for member in self.members if member.known_log]
 
     @property
     def dbs(self) -> list[DbEvidence]:
@@ -48,7 +52,7 @@ class Disks:
     @property
     def live(self) -> bool:
         """Whether a member has a leader."""
-        return any(member.status and member.status.leader for member in self.members)
+        return any(member.known_live and member.known_live.leader for member in self.members)
 
     @property
     def written(self) -> float:
@@ -64,8 +68,10 @@ class Disks:
     @property
     def revision(self) -> int:
         """The highest revision that a member is known to reach."""
-        revisions = [member.replay.revision for member in self.members if member.replay and not member.replay.doubts]
-        revisions += [member.status.revision for member in self.members if member.status]
+        revisions = [
+            member.known_tail.revision for member in self.members if member.known_tail and not member.known_tail.doubts
+        ]
+        revisions += [member.known_live.revision for member in self.members if member.known_live]
         return max([1, *revisions, *(db.revision for db in self.dbs)])
 
     def shares_ids(self, db: DbEvidence | None) -> bool:
@@ -79,7 +85,7 @@ class Disks:
 
     def predate(self, candidate: Candidate) -> bool:
         """Return whether the data dirs were created before a backup was taken."""
-        times = [member.leftovers.created for member in self.members if member.leftovers and member.wal]
+        times = [member.known_around.created for member in self.members if member.known_around and member.known_log]
         return min(filter(None, times), default=self.written) <= candidate.taken
 
     def are_behind(self, candidate: Candidate) -> bool:
@@ -109,7 +115,7 @@ class Disks:
         outvoted, tie = majority.find_outvoted(between_members)
         if tie or (head.blank and not self.dbs):
             return False
-        if len(self.members) > len(self.dbs) == 1 and self.dbs[0].status and not self.dbs[0].of_its_log:
+        if len(self.members) > len(self.dbs) == 1 and self.dbs[0].known_checked and not self.dbs[0].of_its_log:
             return False  # only a backup can confirm the older records of the last usable db
         reached = [wal.tail.to_index for wal in merged if wal.follows in names]
         for member in self.members:
@@ -117,9 +123,9 @@ class Disks:
             if (
                 db
                 and member.name not in outvoted
-                and not (db.alignment and db.alignment.kind in ("altered", "refuted"))
+                and not (db.known_footing and db.known_footing.kind in ("altered", "refuted"))
             ):
-                reached.append(member.replay.to_index if member.replay else db.applied_index)
+                reached.append(member.known_tail.to_index if member.known_tail else db.applied_index)
         return max(reached, default=-1) >= head.last_index
 
 

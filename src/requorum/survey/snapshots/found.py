@@ -98,7 +98,7 @@ def search(
 def _mark_rolled_back(listed: Sequence[Candidate], members: Sequence[MemberEvidence]) -> list[Candidate]:
     """Mark every file of a run that was rolled back, including the snapshots that it took."""
     runs = {candidate.run for candidate in listed if candidate.role == "rolled back"}
-    scans = [member.leftovers for member in members if member.leftovers]
+    scans = [member.known_around for member in members if member.known_around]
     runs |= {run.run for scan in scans for run in scan.runs if run.state in ("rolling back", "rolled back")}
     return [replace(candidate, role="rolled back") if candidate.run in runs else candidate for candidate in listed]
 

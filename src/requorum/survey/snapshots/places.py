@@ -65,7 +65,7 @@ def around(member: MemberEvidence) -> Iterator[Place]:
                 yield replace(place, pattern=f"{glob.escape(work)}/{place.pattern}", work=work)
         elif member.known_deployment is not None and member.known_deployment.supervised:
             yield place
-    for job in member.leftovers.backup_jobs if member.leftovers else ():
+    for job in member.known_around.backup_jobs if member.known_around else ():
         if not job.skipped:
             yield Place(job.pattern)
     for path in leftovers.dbs(member):
@@ -84,7 +84,7 @@ def on_this_machine(inventory: Inventory) -> list[str]:
 
 
 def _work_dirs(member: MemberEvidence) -> list[str]:
-    if (layout := member.layout) is None:
+    if (layout := member.known_place) is None:
         return []
     # Mounting or losing a disk changes which of the first two a run would use.
     return sorted({f"{layout.data_dir}.requorum", f"{layout.data_dir}/.requorum", layout.snap_work} - {""})
@@ -93,6 +93,6 @@ def _work_dirs(member: MemberEvidence) -> list[str]:
 def separate_wal_dir(member: MemberEvidence, run: str, path: str) -> str:
     """Return where a run keeps the WAL of the db at ``path`` if the member has a separate WAL directory, or else ""."""
     tree = path.removesuffix("/member/snap/db")
-    if run and tree != path and member.layout and member.layout.wal_apart:
-        return f"{member.layout.wal_work}/{run}/{tree.rpartition('/')[2]}-wal"
+    if run and tree != path and member.known_place and member.known_place.wal_apart:
+        return f"{member.known_place.wal_work}/{run}/{tree.rpartition('/')[2]}-wal"
     return ""

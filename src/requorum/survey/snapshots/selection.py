@@ -215,4 +215,4 @@ class Selection:
 def _db_paths(member: MemberEvidence) -> set[str]:
     """Return the paths of a member's own db, with and without its symlinks resolved."""
     configured = member.readable_db.path if member.readable_db else datadir.layout_of(member.data_dir).db
-    return {configured, f"{member.layout.snap_dir}/db"} if member.layout else {configured}
+    return {configured, f"{member.known_place.snap_dir}/db"} if member.known_place else {configured}

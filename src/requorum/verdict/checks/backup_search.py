@@ -20,9 +20,9 @@ def describe_places(survey: Survey) -> str:
     if survey.stores.searched:
         parts.append("in the backup stores")
     supervised = [member for member in survey.members if member.known_deployment and member.known_deployment.supervised]
-    if read := [member.host for member in supervised if member.leftovers]:
+    if read := [member.host for member in supervised if member.known_around]:
         parts.append(f"the cron jobs and timers of {', '.join(read)} were read")
-    if unread := [member.host for member in supervised if not member.leftovers]:
+    if unread := [member.host for member in supervised if not member.known_around]:
         parts.append(f"the cron jobs and timers of {', '.join(unread)} were not read")
     return f"searched for backups {'; '.join(parts)}"
 
@@ -44,7 +44,7 @@ def skipped_findings(survey: Survey) -> list[Finding]:
             f"searched, because {job.skipped}; check them, and supply one with `--snapshot HOST:PATH`",
         )
         for member in survey.members
-        for job in (member.leftovers.backup_jobs if member.leftovers else ())
+        for job in (member.known_around.backup_jobs if member.known_around else ())
         if job.skipped
     ]
 

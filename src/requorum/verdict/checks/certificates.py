@@ -52,7 +52,7 @@ def of_member(survey: Survey, member: MemberEvidence, clock_error: float) -> lis
 
 def is_alone(survey: Survey) -> bool:
     """Return whether the cluster has one member, so that no peer ever sees its certificate."""
-    listed = {peer.id for member in survey.members if member.wal for peer in member.wal.peers}
+    listed = {peer.id for member in survey.members if member.known_log for peer in member.known_log.peers}
     return len(survey.members) == 1 and len(listed) <= 1 and not survey.powered_off
 
 

@@ -22,13 +22,13 @@ from requorum.verdict.rules import TimelineState
 
 def are_empty(members: Sequence[MemberEvidence]) -> bool:
     """Return whether some of the members have a db or a WAL, and none of those files may have a write."""
-    return any(member.readable_db or member.wal for member in members) and not any(map(_may_have_writes, members))
+    return any(member.readable_db or member.known_log for member in members) and not any(map(_may_have_writes, members))
 
 
 def _may_have_writes(member: MemberEvidence) -> bool:
-    if member.leftovers and member.leftovers.v2_keys:  # they add no revision
+    if member.known_around and member.known_around.v2_keys:  # they add no revision
         return True
-    db, wal = member.sound_db, member.wal
+    db, wal = member.sound_db, member.known_log
     if db is not None:
         return db.revision > EMPTY_REVISION or (highest_revision(member) > EMPTY_REVISION and not (wal and wal.blank))
     if wal is not None and wal.last_index:
@@ -76,7 +76,7 @@ def findings(survey: Survey) -> list[Finding]:
 
     Backups, leftover directories and ``--seen-revision`` have findings of their own.
     """
-    serving = [member.status for member in survey.members if member.status and member.status.leader]
+    serving = [member.known_live for member in survey.members if member.known_live and member.known_live.leader]
     if not serving or any(status.revision != EMPTY_REVISION for status in serving) or not are_empty(survey.members):
         return []
     if not (sign := next(_records_of_data(survey), "")):
@@ -95,7 +95,7 @@ def _signs_of_data(survey: Survey) -> Iterator[str]:
     if record and record.revision <= EMPTY_REVISION:
         return  # the cluster was seen to be empty when it was shut down, which is later than the signs below
     yield from _records_of_data(survey)
-    wals = {member.name: member.wal for member in survey.members if member.wal}
+    wals = {member.name: member.known_log for member in survey.members if member.known_log}
     # A member may also join a cluster that is really empty. An initial member's WAL then shows that.
     if wals and all(wal.born_term > 1 for wal in wals.values()):
         yield f"{join_names(wals)} started without files and joined a cluster that already existed"
@@ -113,7 +113,12 @@ def _records_of_data(survey: Survey) -> Iterator[str]:
                 yield f"the cluster was at revision {record.revision} when it was last shut down"
     for member in survey.members:
         # A replaced member also starts twice without files, but it does not bootstrap the cluster.
-        if member.leftovers and member.leftovers.written.began_again and member.wal and member.wal.born_term == 1:
+        if (
+            member.known_around
+            and member.known_around.written.began_again
+            and member.known_log
+            and member.known_log.born_term == 1
+        ):
             yield f"{member.name}'s server log shows that etcd ran before, with files that are gone"
 
 
@@ -122,7 +127,7 @@ def _other_data(survey: Survey) -> Iterator[str]:
     for member in survey.members:
         if _may_have_writes(member):
             yield f"{member.name}'s files may have writes"
-        if (found := member.leftovers) is None:
+        if (found := member.known_around) is None:
             continue
         if found.held:
             yield f"etcd on {member.name} still has files open that were moved or deleted"

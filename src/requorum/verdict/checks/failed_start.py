@@ -43,7 +43,7 @@ def findings(survey: Survey) -> list[Finding]:
             results.append(
                 Finding(code="v2-data-rejected", level="danger", subject=member.name, text=_describe_v2(member, survey))
             )
-        elif member.leftovers and member.leftovers.v2_requests:
+        elif member.known_around and member.known_around.v2_requests:
             text = f"the WAL has v2 API requests, on which etcd 3.6 does not start; before upgrading, {_SNAPSHOT_FIRST}"
             results.append(Finding(code="v2-data-rejected", level="info", subject=member.name, text=text))
     stale = {peer.id: peer for member in survey.members for peer in stale_members(member)}
@@ -101,7 +101,7 @@ def _interrupted_first_start(member: MemberEvidence) -> Finding:
 def _unfamiliar_volume(member: MemberEvidence) -> list[Finding]:
     """Report a volume on which etcd seems never to have run. Names such as /dev/sdb can change at every boot."""
     point = next((disk.mount_point for disk in member.start.file_systems if disk.path == member.data_dir), "/")
-    foreign = [file.path for file in member.leftovers.files if file.kind == FOREIGN] if member.leftovers else []
+    foreign = [file.path for file in member.known_around.files if file.kind == FOREIGN] if member.known_around else []
     is_on_host = member.known_deployment is not None and advice_for(member).has_host
     if point == "/" or not (is_on_host and member.has_no_files and (foreign or member.denied_paths)):
         return []
@@ -164,28 +164,30 @@ def _correct_owners(member: MemberEvidence) -> str:
 
 
 def _has_v2_data(member: MemberEvidence) -> bool:
-    return bool(member.leftovers and (member.leftovers.v2_requests or member.leftovers.v2_keys))
+    return bool(member.known_around and (member.known_around.v2_requests or member.known_around.v2_keys))
 
 
 def _rejects_v2(member: MemberEvidence, survey: Survey) -> bool:
-    if member.known_deployment is None or (member.status and parse(member.status.version) >= _WITHOUT_V2):
+    if member.known_deployment is None or (member.known_live and parse(member.known_live.version) >= _WITHOUT_V2):
         return False
     settings = member.known_config.settings if member.known_config else ()
     skips_check = any("write-only-skip-check" in setting.spelled for setting in settings)
-    if skips_check and member.leftovers and not member.leftovers.v2_requests:
+    if skips_check and member.known_around and not member.known_around.v2_requests:
         return False
     return parse(binary_version(member, survey)) >= _WITHOUT_V2
 
 
 def _describe_v2(member: MemberEvidence, survey: Survey) -> str:
-    what = "requests in the WAL" if member.leftovers and member.leftovers.v2_requests else "keys in the .snap file"
+    what = (
+        "requests in the WAL" if member.known_around and member.known_around.v2_requests else "keys in the .snap file"
+    )
     return f"etcd {binary_version(member, survey)} does not start, because of the v2 API {what}"
 
 
 def _way_past_v2(survey: Survey, sources: Sequence[Source]) -> str:
     """Offer a restore of a member's db if that loses nothing. A db has no v2 data, and only etcd 3.5 can replay the WAL."""
     go_back = "install etcd 3.5 again and rerun the command"
-    if any(member.leftovers and member.leftovers.v2_keys for member in survey.members):
+    if any(member.known_around and member.known_around.v2_keys for member in survey.members):
         return f"{go_back}; before the next upgrade, move or delete the v2 keys, then {_SNAPSHOT_FIRST}"
     complete = next((source for source in sources if source.kind == BARE_DB and source.loss.proven_none), None)
     if complete is None:

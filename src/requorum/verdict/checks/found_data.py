@@ -26,7 +26,7 @@ def data_dirs(survey: Survey) -> list[tuple[str, LeftoverDir]]:
     """Return each data dir once, with a host that can read it. The members on one machine all find the same ones."""
     found: dict[object, tuple[str, LeftoverDir]] = {}
     for member in survey.members:
-        for directory in member.leftovers.folders if member.leftovers else ():
+        for directory in member.known_around.folders if member.known_around else ():
             if directory.origin:
                 found.setdefault(_identity(directory), (member.host, directory))
     return [*found.values()]

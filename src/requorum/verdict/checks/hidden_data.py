@@ -27,12 +27,12 @@ CHECK = "mount"
 
 def missing_mounts(member: MemberEvidence) -> tuple[MissingMount, ...]:
     """Return the volumes that a member lacks. A copy of a data dir, which has no configuration, lacks none."""
-    return member.layout.unmounted if member.layout and member.known_config else ()
+    return member.known_place.unmounted if member.known_place and member.known_config else ()
 
 
 def hiding_mount(member: MemberEvidence) -> HidingMount | None:
     """Return the mount that hides the files of a member's running etcd, if there is one."""
-    return member.leftovers.hidden_by if member.leftovers else None
+    return member.known_around.hidden_by if member.known_around else None
 
 
 def is_unmounted(survey: Survey, member: MemberEvidence) -> bool:
@@ -114,8 +114,8 @@ def _finding(member: MemberEvidence, fix: str) -> Finding:
         return _hidden_finding(member, hiding, fix)
     first = missing[0]
     evidence = [f"{mount.file} mounts {mount.source} at {mount.point}" for mount in missing]
-    if member.readable_db or member.wal:
-        path = first.bind_source or (member.layout.data_dir if member.layout else member.data_dir)
+    if member.readable_db or member.known_log:
+        path = first.bind_source or (member.known_place.data_dir if member.known_place else member.data_dir)
         path = path if path.startswith(first.point) else first.point
         evidence.append(
             f"etcd has written to the bare directory {path}{_revision(member)}; those writes are not on the "
@@ -133,7 +133,7 @@ def _finding(member: MemberEvidence, fix: str) -> Finding:
 
 
 def _hidden_finding(member: MemberEvidence, hiding: HidingMount, fix: str) -> Finding:
-    served = f" and serves revision {member.status.revision}" if member.status else ""
+    served = f" and serves revision {member.known_live.revision}" if member.known_live else ""
     evidence = (
         f"etcd (pid {hiding.pid}) has {abridged(hiding.paths)} open underneath the mount of {hiding.source}{served}"
     )
@@ -157,7 +157,9 @@ def _hidden_finding(member: MemberEvidence, hiding: HidingMount, fix: str) -> Fi
 
 
 def _revision(member: MemberEvidence) -> str:
-    revision = member.replay.revision if member.replay else member.readable_db.revision if member.readable_db else 0
+    revision = (
+        member.known_tail.revision if member.known_tail else member.readable_db.revision if member.readable_db else 0
+    )
     return f" (revision {revision})" if revision else ""
 
 
@@ -207,7 +209,7 @@ def others_serve(survey: Survey) -> bool:
 
 def _sound_statuses(survey: Survey) -> list[LiveEvidence]:
     """Return the status of each member that has a leader, and neither problem."""
-    sound = [other.status for other in survey.members if not (missing_mounts(other) or hiding_mount(other))]
+    sound = [other.known_live for other in survey.members if not (missing_mounts(other) or hiding_mount(other))]
     return [status for status in sound if status and status.leader]
 
 
@@ -222,17 +224,17 @@ def has_rejoined(survey: Survey, member: MemberEvidence) -> bool:
     """
     if hiding_mount(member) and member.has_no_files:
         return False
-    serving = member.status is not None and bool(member.status.leader)
+    serving = member.known_live is not None and bool(member.known_live.leader)
     # A bootstrap writes only entries of term 1. Later ones come from a leader.
-    if not (serving or (missing_mounts(member) and member.wal and member.wal.last_term > 1)):
+    if not (serving or (missing_mounts(member) and member.known_log and member.known_log.last_term > 1)):
         return False
-    cluster_id = member.status.cluster_id if member.status else member.wal and member.wal.cluster_id
+    cluster_id = member.known_live.cluster_id if member.known_live else member.known_log and member.known_log.cluster_id
     return _is_majority(survey, [status for status in _sound_statuses(survey) if status.cluster_id == cluster_id])
 
 
 def _restart(survey: Survey, member: MemberEvidence) -> Restart:
     # Kubernetes caches what it read from the wrong data, and its watches do not survive the jump in revisions.
-    may_have_served = member.readable_db or member.wal or hiding_mount(member)
+    may_have_served = member.readable_db or member.known_log or hiding_mount(member)
     host = next((host for host in survey.hosts if host.name == member.host), None)
     return commands_for(member, host if may_have_served else None)
 

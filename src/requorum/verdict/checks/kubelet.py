@@ -79,10 +79,10 @@ def _down(code: FindingCode, member: MemberEvidence, daemon: Daemon) -> Finding:
     elif not daemon.installed:
         text, fix = "is not installed", "install it, or start whatever provides it under another name"
     elif daemon.disabled:
-        now = ["--now"] if member.status else []
+        now = ["--now"] if member.known_live else []
         text, fix = _NOT_ENABLED, f"run `{shellwords.join(['systemctl', 'enable', *now, daemon.unit])}`"
     else:  # no command is printed, because starting it by hand could start an etcd that must stay down
-        text, fix = f"is {daemon.state}", f"run `systemctl start {quote(daemon.unit)}`" if member.status else ""
+        text, fix = f"is {daemon.state}", f"run `systemctl start {quote(daemon.unit)}`" if member.known_live else ""
     return Finding(
         code=code,
         level="danger" if daemon.obstacle else "warning",

@@ -40,7 +40,7 @@ def findings(survey: Survey) -> list[Finding]:
     """Return the findings about leftover files, earlier runs and v2 keys for all members."""
     results = [*unfinished_run_findings(survey).values(), *rolled_back.findings(survey)]
     for member in survey.members:
-        leftovers = member.leftovers
+        leftovers = member.known_around
         if renamed_dir := renamed_member_dir(member):
             text = (
                 f"etcd would start empty because its data is in {renamed_dir}; rename that directory to "
@@ -64,7 +64,7 @@ def findings(survey: Survey) -> list[Finding]:
 def renamed_member_dir(member: MemberEvidence) -> str:
     """Return the current path of the ``member`` directory if it was renamed within the data dir, or an empty string."""
     db_path = member.readable_db.path if member.readable_db else ""
-    wal_dir = member.wal.wal_dir if member.wal else ""
+    wal_dir = member.known_log.wal_dir if member.known_log else ""
     for path, suffix in ((db_path, "/snap/db"), (wal_dir, "/wal")):
         directory = path.removesuffix(suffix)
         relative = directory.removeprefix(f"{member.data_dir}/")
@@ -79,7 +79,7 @@ _V2_EXPLANATION = (
 
 
 def _is_serving(member: MemberEvidence) -> bool:
-    return member.status is not None and bool(member.status.leader)
+    return member.known_live is not None and bool(member.known_live.leader)
 
 
 def _check_member(
@@ -163,7 +163,7 @@ def is_neighbor_cluster(survey: Survey, directory: LeftoverDir) -> bool:
     Both the cluster ID and the peer ports must differ. The ID alone is not enough, because this cluster's data from
     before a restore also has a different ID.
     """
-    clusters = {member.wal.cluster_id for member in survey.members if member.wal} - {0}
+    clusters = {member.known_log.cluster_id for member in survey.members if member.known_log} - {0}
     if not (clusters and directory.cluster_id and directory.urls) or directory.cluster_id in clusters:
         return False
     urls = [url for member in survey.members if member.known_config for url in member.known_config.peer_urls]
@@ -197,7 +197,7 @@ def _other_units(survey: Survey, member: MemberEvidence, leftovers: Leftovers) -
 
 
 def _is_ahead(member: MemberEvidence, directory: LeftoverDir) -> bool:
-    wal, revision = member.wal, member.readable_db.revision if member.readable_db else 0
+    wal, revision = member.known_log, member.readable_db.revision if member.readable_db else 0
     # indexes of different clusters are not comparable
     if wal is not None and directory.cluster_id not in (0, wal.cluster_id):
         return directory.revision + max(directory.last_index - directory.consistent_index, 0) > revision
@@ -205,7 +205,7 @@ def _is_ahead(member: MemberEvidence, directory: LeftoverDir) -> bool:
 
 
 def _check_directory(survey: Survey, member: MemberEvidence, directory: LeftoverDir) -> tuple[FindingCode, Level, str]:
-    wal, db = member.wal, member.readable_db
+    wal, db = member.known_log, member.readable_db
     owner = f"member {directory.member_id:x}" if directory.member_id else "an unknown member"
     if wal is not None and directory.member_id == wal.member_id:
         owner = "this member"
@@ -265,7 +265,7 @@ def describe_moved_data(survey: Survey) -> str:
     - A container's data was found outside its volumes. Nothing shows that it is this cluster's, so it is only offered.
     - A leftover directory has unapplied WAL entries, which would be lost if only its db were restored.
     """
-    if any(member.readable_db or member.wal for member in survey.members):
+    if any(member.readable_db or member.known_log for member in survey.members):
         return ""
     if run := _describe_set_aside(survey):
         return run
@@ -276,9 +276,12 @@ def describe_moved_data(survey: Survey) -> str:
         listed = _join_abridged([f"{offer.places} (`{offer.command}`)" for offer in found_data.offers(survey)])
         return f"the data dirs are empty, but data was found in {listed}; choose what is this cluster's"
     newest_dirs = [
-        (member.name, max(member.leftovers.folders, key=lambda directory: (directory.last_term, directory.last_index)))
+        (
+            member.name,
+            max(member.known_around.folders, key=lambda directory: (directory.last_term, directory.last_index)),
+        )
         for member in survey.members
-        if member.leftovers and member.leftovers.folders
+        if member.known_around and member.known_around.folders
     ]
     if not any(directory.db and directory.last_index > directory.consistent_index for _, directory in newest_dirs):
         return ""
@@ -316,7 +319,7 @@ def _unfinished_runs(survey: Survey) -> dict[str, list[tuple[MemberEvidence, Lef
     """
     by_run: dict[str, list[tuple[MemberEvidence, LeftoverRun]]] = {}
     for member in survey.members:
-        for run in member.leftovers.runs if member.leftovers else ():
+        for run in member.known_around.runs if member.known_around else ():
             by_run.setdefault(run.run, []).append((member, run))
     return {
         name: [(member, run) for member, run in records if run.half_done]
@@ -410,8 +413,8 @@ def _rescue_directory(member: MemberEvidence) -> str:
 
 def is_rescued(member: MemberEvidence) -> bool:
     """Return whether the copy that the rescue instructions make exists, and has every write that the member serves."""
-    served = member.status.revision if member.status else 0
-    folders = member.leftovers.folders if member.leftovers else ()
+    served = member.known_live.revision if member.known_live else 0
+    folders = member.known_around.folders if member.known_around else ()
     return any(it.path == _rescue_directory(member) and it.revision >= max(served, 2) for it in folders)
 
 
@@ -450,7 +453,9 @@ def refusal(survey: Survey) -> str:
 
     Stopping etcd could lose those files.
     """
-    return displaced_refusal([member.name for member in survey.members if member.leftovers and member.leftovers.held])
+    return displaced_refusal(
+        [member.name for member in survey.members if member.known_around and member.known_around.held]
+    )
 
 
 def displaced_refusal(names: Sequence[str]) -> str:
@@ -470,7 +475,7 @@ def describe_v2_keys(survey: Survey) -> str:
     Both come from the member with the most v2 keys.
     """
     largest = max(
-        (member.leftovers for member in survey.members if member.leftovers),
+        (member.known_around for member in survey.members if member.known_around),
         key=lambda leftovers: leftovers.v2_keys,
         default=None,
     )

@@ -133,7 +133,7 @@ def _intact_down_members(live: LiveState, survey: Survey, cluster: ClusterView) 
 
 def crashed_on_unread_files(member: MemberEvidence) -> bool:
     """Return whether etcd last crashed on a damaged file, and the survey did not read enough to contradict that."""
-    read_in_full = member.readable_db is not None and member.readable_db.status is not None
+    read_in_full = member.readable_db is not None and member.readable_db.known_checked is not None
     return member.ending is not None and member.ending.disaster in ("torn-db", "corrupt-wal") and not read_in_full
 
 
@@ -190,7 +190,7 @@ def _is_stray_cluster(survey: Survey, most: Sequence[MemberEvidence], others: Se
 
 def _rebuilding_run(survey: Survey, serving: Sequence[MemberEvidence]) -> str:
     """Return the last run that rebuilt the cluster, if ``serving`` serve its result. Otherwise, return ""."""
-    runs = [run for member in survey.members if member.leftovers for run in member.leftovers.runs]
+    runs = [run for member in survey.members if member.known_around for run in member.known_around.runs]
     rebuilds = [run for run in runs if run.rebuilt_cluster_id and run.state != "rolled back"]
     last = max(rebuilds, key=lambda run: run.run, default=None)
     ids = {_status_of(member).cluster_id for member in serving}
@@ -219,7 +219,7 @@ def _confirm_outliers(
 
 
 def _has_leader(member: MemberEvidence) -> bool:
-    return member.status is not None and bool(member.status.leader)
+    return member.known_live is not None and bool(member.known_live.leader)
 
 
 def _belongs_to(member: MemberEvidence, cluster: ClusterView) -> bool:
@@ -230,8 +230,8 @@ def _belongs_to(member: MemberEvidence, cluster: ClusterView) -> bool:
 
 
 def _status_of(member: MemberEvidence) -> LiveEvidence:
-    assert member.status
-    return member.status
+    assert member.known_live
+    return member.known_live
 
 
 def _find_outlier(survey: Survey, serving: Sequence[MemberEvidence], voters: int) -> list[MemberEvidence]:
@@ -260,10 +260,10 @@ def own_disk_conflict(member: MemberEvidence) -> Reason[Conflict] | None:
     """
     if member.bad_page:
         return Reason("bad page", f"{member.name} {member.bad_page}")
-    db, wal = member.readable_db, member.wal
+    db, wal = member.readable_db, member.known_log
     if isinstance(member.log, Unknown) and member.log.code == "invalid" and db:
         return Reason("db contradicts wal", f"{member.name} is serving without a usable WAL: {member.log.unknown}")
-    if not (wal and db and db.alignment):
+    if not (wal and db and db.known_footing):
         return None
     skips_writes = Reason[Conflict](
         "db contradicts wal",
@@ -272,8 +272,8 @@ def own_disk_conflict(member: MemberEvidence) -> Reason[Conflict] | None:
     )
     if original_of_cut_wal(member):
         return skips_writes
-    if db.alignment.kind in ("moved", "unclear", "refuted"):
-        text = f"{member.name} is serving from a db that is inconsistent with its WAL: {db.alignment.why}"
+    if db.known_footing.kind in ("moved", "unclear", "refuted"):
+        text = f"{member.name} is serving from a db that is inconsistent with its WAL: {db.known_footing.why}"
         return Reason("db contradicts wal", text)
     return skips_writes if wal.last_index < db.consistent_index - MAX_IN_FLIGHT else None
 

@@ -151,8 +151,8 @@ def _known_bug_findings(survey: Survey) -> list[Finding]:
 
 def _auth_findings(survey: Survey) -> list[Finding]:
     for member in survey.members:
-        if member.status and member.status.denied:
-            text = f"the members' data hashes were not compared: {member.status.denied}"
+        if member.known_live and member.known_live.denied:
+            text = f"the members' data hashes were not compared: {member.known_live.denied}"
             return [Finding(code="auth-enabled", level="info", subject="cluster", text=text)]
     return []
 
@@ -168,15 +168,15 @@ def _alarm_findings(survey: Survey) -> list[Finding]:
 def _layout_findings(member: MemberEvidence) -> list[Finding]:
     if member.known_deployment is None:  # a copied data dir is never moved, so its layout is irrelevant
         return []
-    if not member.layout or not member.layout.obstacle:
+    if not member.known_place or not member.known_place.obstacle:
         return []
-    files_missing = member.readable_db is None or member.wal is None
+    files_missing = member.readable_db is None or member.known_log is None
     return [
         Finding(
             code="layout-obstacle",
             level="danger" if files_missing else "warning",
             subject=member.name,
-            text=f"the disk layout prevents recovery: {member.layout.obstacle}; {member.layout.remedy}",
+            text=f"the disk layout prevents recovery: {member.known_place.obstacle}; {member.known_place.remedy}",
             name="layout",
         )
     ]
@@ -224,12 +224,12 @@ def _comparison_findings(survey: Survey, cluster: ClusterView, member: MemberEvi
 
 def _unsafe_start_findings(cluster: ClusterView, member: MemberEvidence) -> list[Finding]:
     """Report a member that has both a db and a WAL, but must not be started on them."""
-    if member not in cluster.counted or member.wal is None or member.readable_db is None:
+    if member not in cluster.counted or member.known_log is None or member.readable_db is None:
         return []
     blocker = disk_start_blocker(member)
     if blocker is None:
         return []
-    if blocker.code == "wal-damaged" and member.wal.faults:  # _file_findings reports the damage
+    if blocker.code == "wal-damaged" and member.known_log.faults:  # _file_findings reports the damage
         return []
     text = f"must not be started as is: {blocker}"
     if blocker.code == "db-ahead-of-wal":  # etcd would skip new writes as already applied
@@ -248,7 +248,7 @@ def _not_examined_findings(survey: Survey, member: MemberEvidence) -> list[Findi
 def _open_file_findings(member: MemberEvidence) -> list[Finding]:
     """Report a process that has the member's files open, although the member reports no status."""
     process = member.known_process
-    if member.status is not None or process is None or not process.running:
+    if member.known_live is not None or process is None or not process.running:
         return []
     details = "pid " + ", ".join(str(pid) if pid else "in another container" for pid in process.pids)
     if process.ports:
@@ -277,9 +277,9 @@ def _file_findings(survey: Survey, member: MemberEvidence) -> list[Finding]:
     if not member.reachable and member.host in unreachable_hosts:  # _host_findings reports the host
         return []
     findings: list[Finding] = []
-    if member.wal and member.wal.end == SHORT_END:
+    if member.known_log and member.known_log.end == SHORT_END:
         text = (
-            f"the WAL was truncated after entry {member.wal.last_index} (its last file is smaller than the 64 "
+            f"the WAL was truncated after entry {member.known_log.last_index} (its last file is smaller than the 64 "
             "MB that etcd preallocates), so later entries may be missing"
         )
         findings.append(Finding(code="wal-truncated", level="warning", subject=member.name, text=text))

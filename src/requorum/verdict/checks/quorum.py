@@ -19,7 +19,7 @@ def quorum_findings(survey: Survey, verdict: Verdict, fault: str) -> tuple[Findi
 
     ``fault`` describes a mismatch among the serving members, or is empty.
     """
-    serving = [member for member in survey.members if member.status and member.status.leader]
+    serving = [member for member in survey.members if member.known_live and member.known_live.leader]
     missing = [member for member in survey.members if member not in serving]
     findings: list[Finding] = []
     if verdict.kind == model.REPLACE_MEMBERS:
@@ -44,7 +44,7 @@ def quorum_findings(survey: Survey, verdict: Verdict, fault: str) -> tuple[Findi
         if reason := reason_to_keep_disk(survey, member) or other_cluster_warning(survey, member):
             code: FindingCode = "stopped-disk-ahead" if reason_to_keep_disk(survey, member) else "other-cluster"
             findings.append(Finding(code=code, level="danger", subject=member.name, text=reason))
-    newest = max((member.status.revision for member in serving if member.status), default=0)
+    newest = max((member.known_live.revision for member in serving if member.known_live), default=0)
     if serving and newest < survey.seen_revision:
         text = (
             f"writes are missing: the cluster once served revision {survey.seen_revision} but is now at "
@@ -94,8 +94,8 @@ def other_cluster_warning(survey: Survey, member: MemberEvidence) -> str:
 
     Otherwise, return an empty string.
     """
-    serving = [other.status for other in survey.members if other.status and other.status.leader]
-    wal = member.wal
+    serving = [other.known_live for other in survey.members if other.known_live and other.known_live.leader]
+    wal = member.known_log
     if (
         wal is None
         or not wal.voter_sets

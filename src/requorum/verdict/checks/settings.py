@@ -79,7 +79,7 @@ def _resolution_level(survey: Survey, member: MemberEvidence, config: MemberConf
 
     The endpoint is unresolved only if no listener could take its place. No start can then be verified.
     """
-    own = (config.endpoint, *(config.peer_urls if member.wal is None else ()))
+    own = (config.endpoint, *(config.peer_urls if member.known_log is None else ()))
     if {urlsplit(url).hostname for url in own}.intersection(member.unresolved):
         return "danger"
 
@@ -267,9 +267,9 @@ def _check_quota(member: MemberEvidence, config: MemberConfig) -> list[Finding]:
 
 def _check_bootstrap(member: MemberEvidence, config: MemberConfig, survey: Survey) -> list[Finding]:
     """Return a finding if starting an empty member would bootstrap a new cluster while other members have data."""
-    empty = member.readable_db is None and member.wal is None
-    empty = empty and member.layout is not None and member.layout.used == 0 and member.reachable
-    others = [other.name for other in survey.members if other.readable_db or other.wal]
+    empty = member.readable_db is None and member.known_log is None
+    empty = empty and member.known_place is not None and member.known_place.used == 0 and member.reachable
+    others = [other.name for other in survey.members if other.readable_db or other.known_log]
     if not empty or not others or config.state != "new":
         return []
     alone = len([peer for peer in config.initial_cluster.split(",") if peer.strip()]) < 2

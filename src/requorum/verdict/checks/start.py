@@ -124,7 +124,7 @@ def _exhausted_file_systems(member: MemberEvidence) -> Iterator[Finding]:
 def _few_inodes(member: MemberEvidence, disk: FileSystem) -> Iterator[Finding]:
     if disk.free_inodes is None or disk.free_inodes >= MIN_INODES:
         return
-    stops = _holds_node_state(member, disk) or member.wal is None or disk.free_inodes < MIN_DATA_INODES
+    stops = _holds_node_state(member, disk) or member.known_log is None or disk.free_inodes < MIN_DATA_INODES
     yield Finding(
         code="no-inodes",
         level="danger" if stops else "warning",
@@ -140,7 +140,7 @@ def _little_space(member: MemberEvidence, disk: FileSystem) -> Iterator[Finding]
     if free >= (MIN_DATA_BYTES if _holds_data(member, disk) else MIN_STATE_BYTES):
         return
     is_full, ending = free < MIN_STATE_BYTES, member.ending
-    needs_more = member.wal is None or (ending is not None and "no space left" in ending.last_fatal_line)
+    needs_more = member.known_log is None or (ending is not None and "no space left" in ending.last_fatal_line)
     # Without a free byte, etcd still runs on the space within its WAL and its db. If it has failed, the full disk may
     # have swallowed the log line that says why.
     has_failed = ending is not None and (ending.looping or ending.result == "failed")
@@ -178,7 +178,9 @@ def _advice_to_free(member: MemberEvidence, disk: FileSystem, du_flag: str, what
 
 def _free_bytes(member: MemberEvidence, disk: FileSystem) -> int:
     """The layout counts only the space that any user can take, and etcd may not run as root."""
-    return min(disk.free, member.layout.wal_free) if disk.path == member.wal_dir and member.layout else disk.free
+    return (
+        min(disk.free, member.known_place.wal_free) if disk.path == member.wal_dir and member.known_place else disk.free
+    )
 
 
 def has_full_disk(member: MemberEvidence) -> bool:

@@ -62,20 +62,20 @@ class _LiveCluster:
 
     @property
     def wals(self) -> list[LogEvidence]:
-        return [member.wal for member in self.members if member.wal]
+        return [member.known_log for member in self.members if member.known_log]
 
     @property
     def was_rebuilt(self) -> bool:
         """Whether requorum created this cluster. A member that joined later has no record of that."""
         clusters = {status.cluster_id for status in self.statuses} - {0}
-        runs = [run for member in self.members if member.leftovers for run in member.leftovers.runs]
+        runs = [run for member in self.members if member.known_around for run in member.known_around.runs]
         return any(run.rebuilt_cluster_id in clusters for run in runs)
 
     @property
     def recorded_restore(self) -> int:
         """The revision from which requorum rebuilt this cluster, or 0 unless every serving member recorded the rebuild."""
         clusters = {status.cluster_id for status in self.statuses} - {0}
-        runs_by_member = [member.leftovers.runs if member.leftovers else () for member in self.members]
+        runs_by_member = [member.known_around.runs if member.known_around else () for member in self.members]
         return min(
             max((run.source_revision for run in runs if run.rebuilt_cluster_id in clusters), default=0)
             for runs in runs_by_member
@@ -147,7 +147,7 @@ def describe_ignored_db(survey: Survey, member: MemberEvidence) -> str:
 
 def _describe_wrong_index(survey: Survey, member: MemberEvidence, db: DbEvidence) -> str:
     """Return a message if a db without a WAL is ahead in its index only, and has no record that the others lack."""
-    if member.wal or max_unique_writes(member, survey.untied):
+    if member.known_log or max_unique_writes(member, survey.untied):
         return ""
     return check_index_beyond_wals(member, db, survey.members)
 
@@ -185,7 +185,7 @@ def _fork_points(survey: Survey, member: MemberEvidence, running: _LiveCluster) 
 
 def _live_cluster(survey: Survey, member: MemberEvidence) -> _LiveCluster | None:
     """Return the serving members, or None if there are none or ``member`` is one of them."""
-    serving = [(peer, peer.status) for peer in survey.members if peer.status and peer.status.leader]
+    serving = [(peer, peer.known_live) for peer in survey.members if peer.known_live and peer.known_live.leader]
     if not serving or any(peer.name == member.name for peer, _ in serving):
         return None
     return _LiveCluster([peer for peer, _ in serving], [status for _, status in serving])
@@ -205,7 +205,7 @@ def _compare(survey: Survey, member: MemberEvidence, running: _LiveCluster, *, e
     if _has_only_forced_removals(member, min(forks, default=running.commit + 1)):
         return diverged or _check_revision(member, running)
     ahead = _check_commit(member, running, forks) or _check_revision(member, running)
-    if ahead and is_running(member) and member.status is None and not forks:
+    if ahead and is_running(member) and member.known_live is None and not forks:
         caveat = (
             "this member's etcd is running but not responding, and may have received writes after the other "
             "members were queried"
@@ -229,12 +229,12 @@ def _is_from_other_cluster(member: MemberEvidence, running: _LiveCluster) -> boo
     ID counts as the live cluster's, unless requorum has rebuilt that. A rebuild numbers its entries from 1, so any old
     .snap file would seem to be ahead. A disk without any ID is then an old one if the rebuild left its member out.
     """
-    if member.wal and (member.wal.cluster_id or not running.was_rebuilt):
-        return member.wal.cluster_id not in {0, *(status.cluster_id for status in running.statuses)}
+    if member.known_log and (member.known_log.cluster_id or not running.was_rebuilt):
+        return member.known_log.cluster_id not in {0, *(status.cluster_id for status in running.statuses)}
     db_member_ids = {peer.id for peer in member.readable_db.peers} if member.readable_db else set()
     if db_member_ids:
         return bool(running.ids) and not db_member_ids & running.ids
-    own = member.known_config.peer_urls if member.wal and member.known_config else ()
+    own = member.known_config.peer_urls if member.known_log and member.known_config else ()
     listed = {url for status in running.statuses for peer in status.members for url in peer.peer_urls}
     return bool(own and listed) and listed.isdisjoint(own)
 
@@ -264,7 +264,7 @@ def _count_writes_since_restore(member: MemberEvidence, running: _LiveCluster) -
     committed.
     """
     restore_revision, db = running.restored_at, member.sound_db
-    if not (restore_revision and member.wal and db):
+    if not (restore_revision and member.known_log and db):
         return 0
     return writes_after(member, restore_revision) if _committed_revision(member, db) > restore_revision else 0
 
@@ -274,9 +274,9 @@ def _committed_revision(member: MemberEvidence, db: DbEvidence) -> int:
 
     If the WAL replay did not count those writes exactly, return the db's current revision.
     """
-    if member.replay is None or member.replay.doubts:
+    if member.known_tail is None or member.known_tail.doubts:
         return db.revision
-    return db.revision + count(within(member.replay.writes, 0, known_commit(member)))
+    return db.revision + count(within(member.known_tail.writes, 0, known_commit(member)))
 
 
 def _check_other_cluster(member: MemberEvidence, running: _LiveCluster, writes_since_restore: int) -> DiskAhead | None:
@@ -298,7 +298,7 @@ def _check_other_cluster(member: MemberEvidence, running: _LiveCluster, writes_s
         )
     if revision <= running.revision:
         return None
-    id_note = f" (ID {member.wal.cluster_id:x})" if member.wal and member.wal.cluster_id else ""
+    id_note = f" (ID {member.known_log.cluster_id:x})" if member.known_log and member.known_log.cluster_id else ""
     return _possibly_ahead(
         member,
         "disk may be ahead",
@@ -309,7 +309,7 @@ def _check_other_cluster(member: MemberEvidence, running: _LiveCluster, writes_s
 
 def _exact_revision(member: MemberEvidence) -> int:
     """Return the revision after WAL replay if it is known exactly, or else the db's revision."""
-    replayed = member.replay.revision if member.replay and not member.replay.doubts else 0
+    replayed = member.known_tail.revision if member.known_tail and not member.known_tail.doubts else 0
     return max(member.readable_db.revision if member.readable_db else 0, replayed)
 
 
@@ -318,7 +318,7 @@ def _check_forced_fork(member: MemberEvidence, running: _LiveCluster, forks: Seq
 
     This is suspected if the stopped member's WAL has diverged and lists more voters than the live cluster has members.
     """
-    wal, live_size = member.wal, max(len(status.members) for status in running.statuses)
+    wal, live_size = member.known_log, max(len(status.members) for status in running.statuses)
     if not (forks and wal and wal.voter_sets and len(wal.voter_sets[-1].voters) > live_size > 0):
         return None
     if any(_shrank_by_vote(live_wal, wal.voter_sets[-1].voters) for live_wal in running.wals):
@@ -359,7 +359,7 @@ def _has_only_forced_removals(member: MemberEvidence, first: int) -> bool:
     ``--force-new-cluster`` appends such entries and marks them as committed by itself. Without an election afterward,
     the member has served no client.
     """
-    wal = member.wal
+    wal = member.known_log
     if wal is None or not wal.voter_sets or not wal.runs or _max_writes_from(member, first):
         return False
     last = wal.voter_sets[-1]
@@ -399,7 +399,7 @@ def _check_weak_evidence(member: MemberEvidence, running: _LiveCluster, forks: S
     """
     if is_running(member):
         return None
-    wal, db = member.wal, member.readable_db
+    wal, db = member.known_log, member.readable_db
     committed = max(wal.commit if wal else 0, db.applied_index if db else 0)
     if forks and min(forks) <= committed:
         detail = (
@@ -427,10 +427,11 @@ def _in_running_wal(member: MemberEvidence, index: int, running: _LiveCluster) -
     lower commit index, even though they have every entry that it committed.
     """
     newest = max(running.wals, key=lambda wal: wal.last, default=None)
-    if newest is None or member.wal is None:
+    if newest is None or member.known_log is None:
         return False
     terms = [
-        [entries.term for entries in wal.runs if entries.first <= index <= entries.last] for wal in (member.wal, newest)
+        [entries.term for entries in wal.runs if entries.first <= index <= entries.last]
+        for wal in (member.known_log, newest)
     ]
     return bool(terms[0]) and terms[0] == terms[1]
 
@@ -443,7 +444,7 @@ def _check_membership(member: MemberEvidence, running: _LiveCluster) -> DiskAhea
     - This member is a voter according to its WAL, but is not in the live cluster.
     - At most half of the voters listed in that WAL are in the live cluster.
     """
-    wal, live_ids = member.wal, running.ids
+    wal, live_ids = member.known_log, running.ids
     if is_running(member) or wal is None or not live_ids or not wal.voter_sets:
         return None
     voters = wal.voter_sets[-1].voters
@@ -465,7 +466,7 @@ def _possibly_ahead(member: MemberEvidence, code: Literal["disk may be ahead", "
 
 def _max_writes_from(member: MemberEvidence, first: int) -> int:
     """Return an upper bound on the number of writes in the member's WAL, starting at index ``first``."""
-    wal = member.wal
+    wal = member.known_log
     if wal is None:
         return 0
     unclassified = max(wal.classified_above - first + 1, 0)

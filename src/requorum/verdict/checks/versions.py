@@ -14,7 +14,7 @@ def binary_version(member: MemberEvidence, survey: Survey) -> str:
     """Return the etcd version that the member would start with, or an empty string if it is unknown."""
     if member.known_deployment and member.known_deployment.version:
         return member.known_deployment.version
-    return member.binaries.version if member.binaries else survey.etcd_version
+    return member.known_tools.version if member.known_tools else survey.etcd_version
 
 
 def data_minor(members: Sequence[MemberEvidence]) -> str:
@@ -91,7 +91,7 @@ def refusal(survey: Survey, members: Sequence[MemberEvidence], *, as_is: bool) -
     false), at least one member must have binaries of the minor version that wrote the data.
     """
     data_version = data_minor(members)
-    usable = [member for member in members if member.layout and not member.layout.obstacle]
+    usable = [member for member in members if member.known_place and not member.known_place.obstacle]
     has_matching_binaries = any(minor_of(binary_version(member, survey)) == data_version for member in usable)
     allowed = (0, 1) if as_is or has_matching_binaries else (0,)
     incompatible = [

@@ -22,7 +22,7 @@ EACH_SIDE = "each side may have writes that the other lacks"
 
 
 def cluster_id_of(member: MemberEvidence) -> int:
-    return member.wal.cluster_id if member.wal else 0
+    return member.known_log.cluster_id if member.known_log else 0
 
 
 def choose_cluster(
@@ -33,7 +33,7 @@ def choose_cluster(
     Return ``(cluster ID, ambiguity, competing cluster IDs)``. ``ambiguity`` explains why the choice is uncertain, or is
     None. There are competing IDs only if the choice is uncertain. The cluster ID is 0 if no WAL records one.
     """
-    wals = {member.name: member.wal for member in members if member.wal}
+    wals = {member.name: member.known_log for member in members if member.known_log}
     disk_counts = _count_disks(wals.values())
     if not disk_counts:
         return 0, None, ()
@@ -161,7 +161,7 @@ def _minority_member_ahead(survey: Survey, members: Sequence[MemberEvidence], ch
     higher revision or, whatever its revision, by the writes that it took on its own after a restore.
     """
     chosen_members = [member for member in members if cluster_id_of(member) == chosen]
-    if any(member.status and member.status.leader for member in chosen_members):
+    if any(member.known_live and member.known_live.leader for member in chosen_members):
         return None  # if a serving cluster came from a restore, assume that the restore was intentional
     reached = _certain_cluster_revision(survey, chosen_members)
     ahead: list[MemberEvidence] = []
@@ -177,7 +177,7 @@ def _minority_member_ahead(survey: Survey, members: Sequence[MemberEvidence], ch
 
 def has_split_off(member: MemberEvidence) -> bool:
     """Return whether a member was restored as a cluster of one, and may have accepted writes since."""
-    wal = member.wal
+    wal = member.known_log
     return wal is not None and bool(wal.restored_at) and _was_always_alone(wal) and not wal.unused_since_restore
 
 
@@ -227,12 +227,12 @@ def _lists_only_other_members(member: MemberEvidence, ids: Collection[int]) -> b
 
 
 def _peers_on_disk(member: MemberEvidence) -> tuple[Peer, ...]:
-    wal_peers = member.wal.peers if member.wal else ()
+    wal_peers = member.known_log.peers if member.known_log else ()
     return (*wal_peers, *(member.readable_db.peers if member.readable_db else ()))
 
 
 def _was_restored(member: MemberEvidence) -> bool:
-    return member.wal is not None and bool(member.wal.restored_at)
+    return member.known_log is not None and bool(member.known_log.restored_at)
 
 
 def _was_rebuilt_as(member: MemberEvidence, cluster: int) -> bool:
@@ -241,10 +241,10 @@ def _was_rebuilt_as(member: MemberEvidence, cluster: int) -> bool:
     The run's record says so until it is cleaned up. Where the run could edit the settings, the member's ID also derives
     from the run's token. A member that was wiped later bootstraps with the same IDs, so its WAL must not begin empty.
     """
-    config, wal = member.known_config, member.wal
+    config, wal = member.known_config, member.known_log
     if wal is None or wal.cluster_id != cluster or wal.restored_at == 0:
         return False
-    if member.leftovers and any(run.rebuilt_cluster_id == cluster for run in member.leftovers.runs):
+    if member.known_around and any(run.rebuilt_cluster_id == cluster for run in member.known_around.runs):
         return True
     return config is not None and config.token.startswith(TOKEN_PREFIX) and wal.member_id == config.founder_id
 
@@ -265,7 +265,7 @@ def _certain_revision(member: MemberEvidence) -> int:
 
     Return 0 if the member has no intact db.
     """
-    db, replay = member.sound_db, member.replay
+    db, replay = member.sound_db, member.known_tail
     if db is None:
         return 0
     return max(db.revision, replay.revision if replay and not replay.doubts else 0)

@@ -163,12 +163,12 @@ def _why_rejected(member: MemberEvidence, members: Sequence[MemberEvidence], mer
     # A restore on one member, under the old token, gives it the cluster's IDs with different data.
     if reason := _check_separate_restore(member, members):
         return reason
-    alignment = db.alignment
+    alignment = db.known_footing
     # The db or the WAL was replaced.
     if alignment and alignment.kind == "refuted":
         return f"replaying the WAL cannot produce this db ({alignment.why})"
     # The record that matches no entry may be right. Taking it for a flipped bit would drop an acknowledged write.
-    if alignment and alignment.kind == "altered" and _discarded_writes_alone(member.wal):
+    if alignment and alignment.kind == "altered" and _discarded_writes_alone(member.known_log):
         return f"the db may have applied entries that `--force-new-cluster` then cut from the WAL ({alignment.why})"
     # A corrupt index would make a db without newer data look ahead of every WAL.
     index_unchecked = alignment is None or alignment.kind == "beyond"
@@ -192,19 +192,19 @@ def _discarded_writes_alone(wal: LogEvidence | None) -> bool:
 def _why_index_in_doubt(member: MemberEvidence, members: Sequence[MemberEvidence], merged: Sequence[MergedWal]) -> str:
     """Return why a replay from the db's consistent index may repeat or skip entries, or an empty string."""
     db = member.readable_db
-    if db is None or db.alignment:
+    if db is None or db.known_footing:
         return ""
     if check_index_beyond_wals(member, db, members, merged):
         return ""  # the db is rejected instead
-    return _check_unconfirmed_index(member.wal, db)
+    return _check_unconfirmed_index(member.known_log, db)
 
 
 def _why_altered(member: MemberEvidence, index_doubts: Mapping[str, str]) -> str:
     """Return why a replay onto the member's db may produce wrong data, or an empty string."""
     db = member.readable_db
     # etcd does not notice a flipped bit in a key or value.
-    if db and db.alignment and db.alignment.kind == "altered":
-        return f"the db's data does not match the WAL entries ({db.alignment.why})"
+    if db and db.known_footing and db.known_footing.kind == "altered":
+        return f"the db's data does not match the WAL entries ({db.known_footing.why})"
     return index_doubts.get(member.name, "")
 
 
@@ -230,7 +230,7 @@ def _why_unstartable(member: MemberEvidence, members: Sequence[MemberEvidence], 
     return (
         _check_index_matches_data(db)  # etcd would skip entries (etcd#13766) or apply them twice
         or _check_member_list(member, db)  # etcd 3.6 would crash at a membership change
-        or _check_term(member.wal, db)  # etcd could stop saving its consistent index
+        or _check_term(member.known_log, db)  # etcd could stop saving its consistent index
         or _check_storage_version(db)  # etcd 3.6 would refuse to start
         or describe_later_restore(member, members)  # the leader would resend writes that the snapshot already has
     )
@@ -238,7 +238,7 @@ def _why_unstartable(member: MemberEvidence, members: Sequence[MemberEvidence], 
 
 def _check_index_matches_data(db: DbEvidence) -> str:
     """Return a message if the db's data does not end at its consistent index, or else an empty string."""
-    alignment = db.alignment
+    alignment = db.known_footing
     if alignment is None:
         return ""
     if alignment.kind == "moved":
@@ -262,10 +262,12 @@ def describe_failed_check(member: MemberEvidence, members: Sequence[MemberEviden
         return ""
     if not db.sound:
         return "the db is damaged"
-    if db.alignment and db.alignment.kind == "refuted":
-        return db.alignment.why or "replaying the WAL cannot produce the db"
+    if db.known_footing and db.known_footing.kind == "refuted":
+        return db.known_footing.why or "replaying the WAL cannot produce the db"
     # Compaction can remove the last records of a db that lags, so the check is decisive only for one that leads.
-    leads = all(db.revision > other.status.revision for other in members if other.status and other is not member)
+    leads = all(
+        db.revision > other.known_live.revision for other in members if other.known_live and other is not member
+    )
     return _check_compact_revision(member, db, members) if leads else ""
 
 
@@ -276,7 +278,7 @@ def _was_forced(member: MemberEvidence, members: Sequence[MemberEvidence]) -> bo
     among the other members. A db is flushed only periodically, so without a complete WAL the member's last acknowledged
     writes are unknown.
     """
-    db, wal = member.readable_db, member.wal
+    db, wal = member.readable_db, member.known_log
     if db is None:
         return False
     voters = _newest_voters([other for other in members if other is not member])
@@ -292,7 +294,7 @@ def _was_forced(member: MemberEvidence, members: Sequence[MemberEvidence]) -> bo
 
 def _newest_voters(members: Sequence[MemberEvidence]) -> set[int] | None:
     """Return the last voters in the most up-to-date WAL that has a voter set, or None if no WAL has one."""
-    wals = [member.wal for member in members if member.wal and member.wal.voter_sets]
+    wals = [member.known_log for member in members if member.known_log and member.known_log.voter_sets]
     if not wals:
         return None
     head_wal = max(wals, key=lambda wal: wal.last)
@@ -313,13 +315,13 @@ def _joined_after_restore(member: MemberEvidence, members: Sequence[MemberEviden
     This applies only if its peers did not have the same db. Bootstrap entries are ignored, because they are not client
     writes.
     """
-    wal, db = member.wal, member.sound_db
+    wal, db = member.known_log, member.sound_db
     if wal:
         others = [other.log for other in members if other is not member]
         return bool(describe_separate_restore(wal, others)) and wal.last_index > (wal.restored_at or 0)
     if db is None or db.reapplied or member.name not in rejected:
         return False
-    refuted = db.alignment is not None and db.alignment.kind == "refuted"
+    refuted = db.known_footing is not None and db.known_footing.kind == "refuted"
     restored = refuted or bool(_check_separate_restore(member, members))
     return restored and db.consistent_index > count_bootstrap_entries(members)
 
@@ -335,7 +337,7 @@ def _check_restored_alone(
     snapshot_revision = member_restore_revision(member, count_bootstrap_entries(others))
     reached = max(map(_unbumped_revision, others), default=0)
     others_empty = all(other.readable_db.revision < 2 for other in others if other.readable_db)
-    if reached and others_empty and member.wal is None and _unbumped_revision(member) > 1:
+    if reached and others_empty and member.known_log is None and _unbumped_revision(member) > 1:
         return (
             f"this member has a db at revision {_unbumped_revision(member)} but no WAL, while the other "
             "members' dbs are still empty"
@@ -378,7 +380,7 @@ def _find_differing_revision(
 def _unbumped_revision(member: MemberEvidence) -> int:
     """Return the revision after WAL replay, minus any revision bump, or 0 if the db is missing or damaged."""
     db = member.sound_db
-    return max(db.revision, member.replay.revision if member.replay else 0) - db.bumped if db else 0
+    return max(db.revision, member.known_tail.revision if member.known_tail else 0) - db.bumped if db else 0
 
 
 def _is_redundant(member: MemberEvidence, compared: Sequence[Comparison], others: Collection[str]) -> bool:
@@ -415,9 +417,9 @@ def describe_separate_restore(wal: LogEvidence | Unknown, others: Sequence[LogEv
 
 def _check_separate_restore(member: MemberEvidence, members: Sequence[MemberEvidence]) -> str:
     """Return a message if the member was restored from a snapshot while other members began with empty data dirs."""
-    others = [other.wal for other in members if other is not member and other.wal]
+    others = [other.known_log for other in members if other is not member and other.known_log]
     reapplied = member.readable_db is not None and member.readable_db.reapplied is not None
-    if member.wal or reapplied or not member_restore_revision(member, count_bootstrap_entries(members)):
+    if member.known_log or reapplied or not member_restore_revision(member, count_bootstrap_entries(members)):
         return describe_separate_restore(member.log, others)
     if any(other.restored_at == 0 for other in others):
         return "the member was restored from a snapshot, but other members' WALs show that they started with no data"
@@ -434,7 +436,7 @@ def check_index_beyond_wals(
     - It is past the end of every WAL.
     - Another member's db, with its own or a ``merged`` WAL, reaches the db's revision before the WALs end.
     """
-    ends = [max(other.wal.end_index, other.wal.commit) for other in members if other.wal]
+    ends = [max(other.known_log.end_index, other.known_log.commit) for other in members if other.known_log]
     if not ends or db.consistent_index <= max(ends):
         return ""
     revisions = [
@@ -443,9 +445,9 @@ def check_index_beyond_wals(
         if other.readable_db and other is not member and other.readable_db.consistent_index <= max(ends)
     ]
     revisions += [
-        other.replay.revision
+        other.known_tail.revision
         for other in members
-        if other.replay and other is not member and other.replay.to_index <= max(ends)
+        if other.known_tail and other is not member and other.known_tail.to_index <= max(ends)
     ]
     others = {other.name for other in members} - {member.name}
     revisions += [wal.tail.revision for wal in merged if wal.base in others and not wal.tail.doubts]
@@ -465,7 +467,7 @@ def _check_compact_revision(member: MemberEvidence, db: DbEvidence, members: Seq
     """
     if db.revision == db.last_revision or (db.last_revision < 2 and db.revision < 2):
         return ""
-    if any(other.wal and db.revision in other.wal.compactions for other in members):
+    if any(other.known_log and db.revision in other.known_log.compactions for other in members):
         return ""
     if any(
         other.readable_db and other is not member and other.readable_db.compact_revision == db.compact_revision
@@ -485,10 +487,12 @@ def _check_member_list(member: MemberEvidence, db: DbEvidence) -> str:
     changes a member that the db does not list. Comparing indexes would miss it, because every restore writes one entry
     per member.
     """
-    if member.wal is None:
+    if member.known_log is None:
         return ""
-    wal_ids = {peer_id for voter_set in member.wal.voter_sets for peer_id in (*voter_set.voters, *voter_set.learners)}
-    wal_ids |= set(member.wal.founders)
+    wal_ids = {
+        peer_id for voter_set in member.known_log.voter_sets for peer_id in (*voter_set.voters, *voter_set.learners)
+    }
+    wal_ids |= set(member.known_log.founders)
     db_ids = {peer.id for peer in db.peers}
     return "the db and the WAL list different members" if wal_ids and db_ids and not wal_ids & db_ids else ""
 
@@ -500,7 +504,7 @@ def _check_unconfirmed_index(wal: LogEvidence | None, db: DbEvidence) -> str:
     later .snap file then decides.
     """
     index = db.consistent_index
-    if wal is None or db.alignment or not db.sound or db.last_revision < 2:
+    if wal is None or db.known_footing or not db.sound or db.last_revision < 2:
         return ""
     if index in (wal.restored_at, wal.last_index) or not wal.term_at(index):
         return ""
@@ -552,7 +556,7 @@ def _compaction_outliers(members: Sequence[MemberEvidence]) -> list[tuple[str, s
     cannot explain the difference. On such a db, etcd would resume compacting at the wrong revision.
     """
     dbs = {member.name: member.readable_db for member in members if member.readable_db}
-    wals = [member.wal for member in members if member.wal]
+    wals = [member.known_log for member in members if member.known_log]
     wal_compactions = {revision for wal in wals for revision in wal.compactions}
     votes = Counter(db.compact_revision for db in dbs.values())
     outliers = []
@@ -639,7 +643,7 @@ def _lists_extra_members(member: MemberEvidence, members: Sequence[MemberEvidenc
     The db's member list must be a strict superset of the list in the most up-to-date WAL. This happens if the entries
     that added the extra members were lost when disks were wiped or reverted.
     """
-    wals = [other.wal for other in members if other.wal and other.wal.voter_sets]
+    wals = [other.known_log for other in members if other.known_log and other.known_log.voter_sets]
     if member.readable_db is None or not wals:
         return False
     head_wal = max(wals, key=lambda wal: wal.last)
@@ -651,7 +655,7 @@ def _lists_extra_members(member: MemberEvidence, members: Sequence[MemberEvidenc
 def _metadata_may_have_changed(members: Sequence[MemberEvidence]) -> bool:
     """Return whether an entry between the dbs' consistent indexes may have changed the members, versions or users."""
     indexes = [member.readable_db.consistent_index for member in members if member.readable_db]
-    changes = [index for member in members if member.wal for index in member.wal.shared_changes]
+    changes = [index for member in members if member.known_log for index in member.known_log.shared_changes]
     return any(min(indexes) < index <= max(indexes) for index in changes)
 
 
@@ -665,10 +669,10 @@ def _ran_after_reapplying(member: MemberEvidence) -> bool:
 
 def _ran_after_skipping(member: MemberEvidence) -> bool:
     """Return whether a db records a write as applied that it lacks, and is older than the member's last run."""
-    db, wal = member.sound_db, member.wal
+    db, wal = member.sound_db, member.known_log
     if db is None or wal is None or not db.applied_index < db.consistent_index <= wal.last_index:
         return False
     return "snap-ahead-of-db" in wal.refusal_codes or any(
         directory.member_id == wal.member_id and (directory.last_term, directory.last_index) > wal.last
-        for directory in (member.leftovers.folders if member.leftovers else ())
+        for directory in (member.known_around.folders if member.known_around else ())
     )

@@ -37,7 +37,7 @@ def find_forced_split(member: MemberEvidence, others: Iterable[MemberEvidence]) 
     One sign is a WAL that removes all other voters at once. The other is a WAL that begins with the member as the only
     voter, while another member's WAL still lists both of them as voters.
     """
-    wal = member.wal
+    wal = member.known_log
     if wal is None or not wal.voter_sets or wal.voter_sets[-1].voters != (wal.member_id,):
         return None
     index, former_voters = find_forced_removals(wal)
@@ -52,7 +52,7 @@ def find_forced_split(member: MemberEvidence, others: Iterable[MemberEvidence]) 
     if len(wal.voter_sets) > 1 or first_set.index <= 1:
         return None  # the others were removed one by one, or the member was bootstrapped alone
     for other in others:
-        other_wal = other.wal
+        other_wal = other.known_log
         if other_wal and other_wal.cluster_id == wal.cluster_id and other_wal.voter_sets and other is not member:
             voters = other_wal.voter_sets[-1].voters
             if (
@@ -108,7 +108,7 @@ def voters_with_complete_wals(
     return {
         wal.member_id
         for member in members
-        if (wal := member.wal)
+        if (wal := member.known_log)
         and wal.member_id in voters
         and was_read_to_end(member)
         and not wal.blank
@@ -120,7 +120,7 @@ def voters_with_complete_wals(
 
 def initial_member_ids(members: Iterable[MemberEvidence]) -> set[int]:
     """Return the IDs of the cluster's initial members, according to the WALs."""
-    return {peer_id for member in members if member.wal for peer_id in member.wal.founders}
+    return {peer_id for member in members if member.known_log for peer_id in member.known_log.founders}
 
 
 def _continues_after_split(member: MemberEvidence, split: ForcedSplit, head: MemberEvidence) -> bool:
@@ -128,7 +128,7 @@ def _continues_after_split(member: MemberEvidence, split: ForcedSplit, head: Mem
 
     Only entries at or after ``split.index`` count.
     """
-    wal, head_wal = member.wal, head.wal
+    wal, head_wal = member.known_log, head.known_log
     if wal is None or head_wal is None or wal.member_id not in split.former_voters:
         return False
     return any(
@@ -153,7 +153,7 @@ def check_forced_head(cluster: ClusterView, members: Sequence[MemberEvidence]) -
 
 def _check_only_voter(member: MemberEvidence) -> Doubt | None:
     """Raft never replaces an entry of the only voter, which acknowledges a write before it saves the commit index."""
-    if (wal := member.wal) is None:
+    if (wal := member.known_log) is None:
         return None
     for index in wal.overwritten_writes:
         voters = [voter_set.voters for voter_set in wal.voter_sets if voter_set.index < index]
@@ -171,20 +171,20 @@ def _check_split(cluster: ClusterView, members: Sequence[MemberEvidence]) -> Dou
     others = [
         member
         for member in members
-        if member.wal and member.wal.cluster_id == cluster.cluster_id and member is not head
+        if member.known_log and member.known_log.cluster_id == cluster.cluster_id and member is not head
     ]
     split = find_forced_split(head, others) if head is not None else None
     if split is None or head is None:
         return None
-    committed = max(split.index - 1, *(member.wal.commit for member in others if member.wal), 0)
+    committed = max(split.index - 1, *(member.known_log.commit for member in others if member.known_log), 0)
     lacking = sorted(
         member.name
         for member in others
-        if member.wal
-        and member.wal.member_id in split.former_voters
-        and member.wal.end_is_read
-        and member.wal.last_index < committed
-        and not find_forced_removals(member.wal)[0]
+        if member.known_log
+        and member.known_log.member_id in split.former_voters
+        and member.known_log.end_is_read
+        and member.known_log.last_index < committed
+        and not find_forced_removals(member.known_log)[0]
     )
     if len(split.former_voters) - len(lacking) < majority(len(split.former_voters)):
         return Reason(
@@ -194,7 +194,7 @@ def _check_split(cluster: ClusterView, members: Sequence[MemberEvidence]) -> Dou
         )
     complete = voters_with_complete_wals(others, split.former_voters, initial_member_ids(members))
     ahead = [member for member in others if split.index and _continues_after_split(member, split, head)]
-    not_ahead = complete - {member.wal.member_id for member in ahead if member.wal}
+    not_ahead = complete - {member.known_log.member_id for member in ahead if member.known_log}
     if ahead and len(split.former_voters) - len(not_ahead) >= majority(len(split.former_voters)):
         return Reason(
             "forced-member",
@@ -219,9 +219,11 @@ def describe_forced_live_member(stopped: Sequence[MemberEvidence], serving: Sequ
     """
     for member in serving:
         split = find_forced_split(member, stopped)
-        if split is None or member.status is None or len(member.status.members) != 1:
+        if split is None or member.known_live is None or len(member.known_live.members) != 1:
             continue
-        others = [other for other in stopped if other.wal is None or other.wal.member_id in split.former_voters]
+        others = [
+            other for other in stopped if other.known_log is None or other.known_log.member_id in split.former_voters
+        ]
         if others:
             return (
                 f"{member.name} is serving alone and may have been forcibly split from the cluster: "

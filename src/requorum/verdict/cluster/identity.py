@@ -32,8 +32,8 @@ class Identities:
 
 def member_id(member: MemberEvidence) -> int:
     """Return the member's ID from its WAL, or else look it up in its db by peer URL or name. Return 0 if it is unknown."""
-    if member.wal and member.wal.member_id:
-        return member.wal.member_id
+    if member.known_log and member.known_log.member_id:
+        return member.known_log.member_id
     if member.readable_db:
         urls = set(member.known_config.peer_urls) if member.known_config else set()
         for peer in member.readable_db.peers:
@@ -71,8 +71,8 @@ def recorded_peers(members: Iterable[MemberEvidence]) -> dict[int, Peer]:
     """Return every peer listed in the WALs and dbs by ID, with its most frequently recorded name and peer URLs."""
     variants: dict[int, Counter[Peer]] = defaultdict(Counter)
     for member in members:
-        if member.wal:
-            for peer in member.wal.peers:
+        if member.known_log:
+            for peer in member.known_log.peers:
                 variants[peer.id][_normalize_peer(peer)] += 1
         if member.readable_db and not member.readable_db.faults:
             for peer in member.readable_db.peers:
@@ -114,7 +114,7 @@ def _owns_disk(member: MemberEvidence, peers: dict[int, Peer]) -> bool:
 
     It does if the member list's entry for that ID includes one of this member's configured peer URLs.
     """
-    peer = peers.get(member.wal.member_id) if member.wal else None
+    peer = peers.get(member.known_log.member_id) if member.known_log else None
     return (
         member.known_config is not None
         and peer is not None
@@ -133,8 +133,8 @@ def _find_copies(
     """
     holders: dict[tuple[int, int], list[MemberEvidence]] = defaultdict(list)
     for member in members:
-        if member.wal and member.wal.member_id:
-            holders[member.wal.cluster_id, member.wal.member_id].append(member)
+        if member.known_log and member.known_log.member_id:
+            holders[member.known_log.cluster_id, member.known_log.member_id].append(member)
     url_owners = {
         url: member.name for member in members if member.known_config for url in member.known_config.peer_urls
     }
@@ -160,7 +160,7 @@ def _find_copies(
             elif len(group) > 1 and member.name != owner:
                 copies[member.name] = f"the disks of {names} have the same member ID ({peer_id:x})"
         if not owner:
-            representative = max(group, key=lambda member: member.wal.last if member.wal else (0, 0))
+            representative = max(group, key=lambda member: member.known_log.last if member.known_log else (0, 0))
             extra_copies |= {member.name for member in group if member is not representative}
         elif any(member.name == owner for member in group):
             extra_copies |= {member.name for member in group if member.name != owner}
@@ -181,7 +181,7 @@ def stale_members(member: MemberEvidence) -> list[Peer]:
 
     From 3.6 on, etcd reads its member list from the db, where earlier releases left removed members behind.
     """
-    status, db, wal = member.status, member.readable_db, member.wal
+    status, db, wal = member.known_live, member.readable_db, member.known_log
     if not (status and db and wal and wal.voter_sets) or parse(status.version) < (3, 6):
         return []
     if not db.configuration[0] and (wal.unreadable or wal.last_index < db.consistent_index):
@@ -195,4 +195,4 @@ def stale_members(member: MemberEvidence) -> list[Peer]:
 def listed_members(member: MemberEvidence) -> tuple[Peer, ...]:
     """Return the member list of a running etcd, without its stale members."""
     stale = stale_members(member)
-    return tuple(peer for peer in member.status.members if peer not in stale) if member.status else ()
+    return tuple(peer for peer in member.known_live.members if peer not in stale) if member.known_live else ()

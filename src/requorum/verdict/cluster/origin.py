@@ -17,7 +17,7 @@ def find_origin(cluster: ClusterView) -> Origin | None:
     """
     wiped = wiped_after_restore(cluster.counted)
     members = [member for member in cluster.counted if member.name not in wiped]
-    wals = [member.wal for member in members if member.wal and member.wal.restored_at is not None]
+    wals = [member.known_log for member in members if member.known_log and member.known_log.restored_at is not None]
     if not wals:
         return None
     created = [wal for wal in wals if not wal.restored_at]  # next to these, a restored member is not trusted
@@ -25,9 +25,9 @@ def find_origin(cluster: ClusterView) -> Origin | None:
     if created:
         return Origin(kind="created", revision=1, revision_exact=True, started_about=started)
     estimates = [
-        restore_revision(member.wal, member.sound_db)
+        restore_revision(member.known_log, member.sound_db)
         for member in cluster.counted
-        if member.wal and member.wal.restored_at and member.sound_db
+        if member.known_log and member.known_log.restored_at and member.sound_db
         if member.name not in (*cluster.diverged, *cluster.db_checks.contradicted)
     ]
     revisions = [revision for revision, _ in estimates]

@@ -23,14 +23,14 @@ def describe_later_restore(member: MemberEvidence, members: Sequence[MemberEvide
     A second restore with the same token reproduces the cluster's first entries. The leader would send it every later
     entry, including those that its snapshot already contains.
     """
-    wal, db = member.wal, member.sound_db
+    wal, db = member.known_log, member.sound_db
     if wal is None or db is None or not wal.restored_at or max(wal.last_index, db.applied_index) > wal.restored_at:
         return ""
     began = {
-        restore_revision(other.wal, other.sound_db)[0]
+        restore_revision(other.known_log, other.sound_db)[0]
         for other in members
-        if other.wal and other.wal.restored_at and other.wal.cluster_id == wal.cluster_id
-        if other.sound_db and other.sound_db.applied_index > other.wal.restored_at
+        if other.known_log and other.known_log.restored_at and other.known_log.cluster_id == wal.cluster_id
+        if other.sound_db and other.sound_db.applied_index > other.known_log.restored_at
     }
     if not began or db.revision in began:
         return ""

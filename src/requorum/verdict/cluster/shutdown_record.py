@@ -49,7 +49,7 @@ def _applies_to(record: ShutdownRecord, member: MemberEvidence) -> bool:
 
     The URLs still match if the member's disk was swapped for one from another cluster.
     """
-    if member.wal and member.wal.cluster_id == record.cluster_id:
+    if member.known_log and member.known_log.cluster_id == record.cluster_id:
         return True
     disk = record.disk(member.name)
     return disk is not None and member.known_config is not None and disk.peer_urls == member.known_config.peer_urls
@@ -73,7 +73,9 @@ def accept_short_wals(survey: Survey) -> Survey:
     if not record or not all(is_unchanged(member, record) for member in survey.members):
         return survey
     members = (
-        replace(member, log=replace(member.wal, end="clean")) if member.wal and member.wal.end == SHORT_END else member
+        replace(member, log=replace(member.known_log, end="clean"))
+        if member.known_log and member.known_log.end == SHORT_END
+        else member
         for member in survey.members
     )
     return replace(survey, members=tuple(members))
@@ -81,7 +83,7 @@ def accept_short_wals(survey: Survey) -> Survey:
 
 def disk_state(member: MemberEvidence) -> RecordedDisk | None:
     """Return the member's disk state for a shutdown record, or None if its WAL, db or configuration is unknown."""
-    wal, db, config = member.wal, member.readable_db, member.known_config
+    wal, db, config = member.known_log, member.readable_db, member.known_config
     if wal is None or db is None or config is None:
         return None
     return RecordedDisk(
@@ -93,7 +95,7 @@ def disk_state(member: MemberEvidence) -> RecordedDisk | None:
         index=wal.last_index,
         commit=wal.commit,
         revision=db.revision,
-        db_hash=db.status.hash if db.status else "",
+        db_hash=db.known_checked.hash if db.known_checked else "",
         clock=member.clock,
         damaged=bool(_describe_damage(wal, db)),
     )
@@ -118,7 +120,7 @@ def describe_mismatch(member: MemberEvidence, record: ShutdownRecord) -> str:
 
     Return an empty string if the member is unchanged, or has only advanced from the recorded state.
     """
-    recorded, status, wal, db = record.disk(member.name), member.status, member.wal, member.readable_db
+    recorded, status, wal, db = record.disk(member.name), member.known_live, member.known_log, member.readable_db
     if recorded is None or not member.reachable:
         return ""
     if wal and wal.cluster_id not in (0, record.cluster_id):
@@ -151,7 +153,7 @@ def _describe_damage(wal: LogEvidence, db: DbEvidence) -> str:
     # space again (fileutil.ZeroToEnd).
     if wal.refusals or not (wal.end_is_read or wal.end == SHORT_END):
         return ": ".join(["the WAL is damaged", *wal.refusals[:1]])
-    if db.alignment and db.alignment.kind in ("altered", "refuted"):
+    if db.known_footing and db.known_footing.kind in ("altered", "refuted"):
         return "the db contains records that do not match the WAL entries"
     return ""
 
@@ -165,7 +167,7 @@ def swapped_disks_hint(survey: Survey) -> str:
     swapped = {
         member.name: owner
         for member in survey.members
-        if member.wal and (owner := owners.get(member.wal.member_id, member.name)) != member.name
+        if member.known_log and (owner := owners.get(member.known_log.member_id, member.name)) != member.name
     }
     if not swapped or sorted(swapped) != sorted(swapped.values()):
         return ""
@@ -201,7 +203,7 @@ def findings(survey: Survey) -> Iterator[Finding]:
         for member in survey.members:
             if mismatch := describe_mismatch(member, record):
                 text = f"changed since the shutdown on {format_time(record)}: {mismatch}"
-                if member.status:
+                if member.known_live:
                     text += "; if the change was intentional, run `requorum startup --force` to accept it"
                 yield Finding(code="shutdown-mismatch", level="danger", subject=member.name, text=text)
         if text := str(swapped_disks_hint(survey)):
@@ -212,7 +214,7 @@ def findings(survey: Survey) -> Iterator[Finding]:
                 "before resorting to a recovery"
             )
             yield Finding(code="shutdown-covers-truncation", level="warning", subject="cluster", text=text)
-        if record.snapshots and not any(member.status for member in survey.members):
+        if record.snapshots and not any(member.known_live for member in survey.members):
             text = (
                 f"{record.by} shut down the cluster on {format_time(record)}; a snapshot from before the "
                 f"shutdown was saved to {record.snapshots[0]}"

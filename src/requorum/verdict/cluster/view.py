@@ -64,7 +64,7 @@ class ClusterView:
     @property
     def head_wal(self) -> LogEvidence | None:
         """The most up-to-date WAL of this timeline, or None if no WAL is left."""
-        return self.head.wal if self.head else None
+        return self.head.known_log if self.head else None
 
     @property
     def verified_former_members(self) -> tuple[MemberEvidence, ...]:
@@ -196,7 +196,7 @@ def _members_in_other_clusters(
     clusters = {cluster_id_of(member) for member in cluster_members}
     names, unconfigured = {}, []
     for member in survey.members:
-        if member.wal is None or cluster_id_of(member) in clusters:
+        if member.known_log is None or cluster_id_of(member) in clusters:
             continue
         if member.known_config is None:
             unconfigured.append(member.name)
@@ -284,7 +284,7 @@ def _all_voters(sets: Sequence[VoterSet]) -> set[int]:
 def _listed_peers(counted: Sequence[MemberEvidence]) -> dict[int, Peer]:
     """Return the members that the disks list, by ID. Prefer a record that has a name, and then one from a db."""
     # The records that are read with the WAL still name a voter if every db is damaged.
-    listed = [peer for member in counted if member.wal for peer in member.wal.peers]
+    listed = [peer for member in counted if member.known_log for peer in member.known_log.peers]
     listed += [peer for member in counted if member.readable_db for peer in member.readable_db.peers]
     return {peer.id: peer for peer in sorted(listed, key=lambda peer: bool(peer.name))}
 

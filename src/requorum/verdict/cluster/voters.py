@@ -40,7 +40,7 @@ def _find_voter_sets(
     """Return the voter sets from the best evidence: a member with a leader, then the WALs, then a db."""
     if live_set := _live_voter_set(counted):
         return [live_set]
-    wals = {member.name: member.wal for member in counted if member.wal and member.wal.voter_sets}
+    wals = {member.name: member.known_log for member in counted if member.known_log and member.known_log.voter_sets}
     if not wals:
         return _voter_sets_from_db([member for member in counted if not _removed_active_member(member, counted)])
     head_wal = max(wals.values(), key=lambda wal: wal.last)
@@ -56,7 +56,7 @@ def _removed_active_member(member: MemberEvidence, counted: Sequence[MemberEvide
     db = member.readable_db
     if db is None:
         return False
-    wals = [other.wal for other in counted if other.wal and other.wal.member_id in db.removed]
+    wals = [other.known_log for other in counted if other.known_log and other.known_log.member_id in db.removed]
     return any(wal.commit > db.consistent_index and 0 < wal.term_at(db.consistent_index) < db.term for wal in wals)
 
 
@@ -65,7 +65,7 @@ def _voter_sets_from_wals(
 ) -> list[VoterSet]:
     """Return the voter sets that a member with one of ``usable_wals`` may still use. There is at least one."""
     # Damage to the most up-to-date WAL can hide a membership change that its db or another WAL still shows.
-    owner = next(member for member in counted if member.wal is head_wal)
+    owner = next(member for member in counted if member.known_log is head_wal)
     hidden = _change_from_db(owner) or _changes_from_other_wals(head_wal, usable_wals)
     # A member that stopped before it learned that a change was committed starts with the earlier voters.
     lowest_commit = min((wal.commit for wal in usable_wals), default=head_wal.commit)
@@ -101,7 +101,7 @@ def _with_db_ahead_of_wal(counted: Sequence[MemberEvidence]) -> set[str]:
     return {
         member.name
         for member in counted
-        if member.wal and member.sound_db and member.sound_db.consistent_index > member.wal.end_index
+        if member.known_log and member.sound_db and member.sound_db.consistent_index > member.known_log.end_index
     }
 
 
@@ -112,7 +112,7 @@ def _was_ever_member(peer_id: int, counted: Sequence[MemberEvidence]) -> bool:
     members were re-bootstrapped or reverted to an older state.
     """
     removed = {removed_id for other in counted if other.readable_db for removed_id in other.readable_db.removed}
-    wals = [other.wal for other in counted if other.wal]
+    wals = [other.known_log for other in counted if other.known_log]
     return peer_id in removed or any(
         peer_id in (*voter_set.voters, *voter_set.learners) for wal in wals for voter_set in wal.voter_sets
     )
@@ -143,7 +143,7 @@ def _change_from_db(member: MemberEvidence) -> tuple[VoterSet, ...]:
     Return a tuple with the new voter set, or an empty tuple if there is no such change. Only entries after the WAL's
     last readable membership change are considered.
     """
-    wal, db = member.wal, member.sound_db
+    wal, db = member.known_log, member.sound_db
     if wal is None or db is None:
         return ()
     if wal.cut_by_etcd and db.term > wal.last_term:
@@ -189,9 +189,9 @@ def _sets_since(sets: Sequence[VoterSet], index: int) -> list[VoterSet]:
 def _live_voter_set(counted: Sequence[MemberEvidence]) -> VoterSet | None:
     """Return the voter set reported by a running member that has a leader, or None if no member reports one."""
     for member in counted:
-        if member.status and member.status.leader and (listed := listed_members(member)):
+        if member.known_live and member.known_live.leader and (listed := listed_members(member)):
             return VoterSet(
-                index=member.status.raft_index,
+                index=member.known_live.raft_index,
                 voters=tuple(sorted(peer.id for peer in listed if not peer.learner)),
                 learners=tuple(sorted(peer.id for peer in listed if peer.learner)),
             )

@@ -61,7 +61,7 @@ def was_read_to_end(member: MemberEvidence) -> bool:
     A WAL that ends before its own commit index or the db's applied index is incomplete, even if it looks undamaged.
     So is one that etcd cut off and has not written to since, or whose last file lacks its preallocated space.
     """
-    wal = member.wal
+    wal = member.known_log
     return wal is not None and wal.end_is_read and max(wal.commit, _db_index(member)) <= wal.end_index
 
 
@@ -90,7 +90,7 @@ def check_wals(
     findings: list[Finding] = []
     excluded: dict[str, Exclusion] = {}
     recreated: set[str] = set()
-    with_wals = [member for member in counted if member.wal]
+    with_wals = [member for member in counted if member.known_log]
     for member in with_wals:
         if exclusion := _check_recreated(member, with_wals) or _check_incarnation(member, with_wals):
             excluded[member.name] = exclusion
@@ -159,9 +159,9 @@ def _find_suspects(
 
 def _check_recreated(member: MemberEvidence, with_wals: Sequence[MemberEvidence]) -> Exclusion | None:
     """Return evidence that the WAL was re-created after its member joined the cluster, or None."""
-    wal = member.wal
+    wal = member.known_log
     assert wal
-    others = [other.wal for other in with_wals if other is not member and other.wal]
+    others = [other.known_log for other in with_wals if other is not member and other.known_log]
     if wal.blank and any(not other.blank and other.last_index > wal.last_index for other in others):
         return Reason(
             "re-bootstrapped",
@@ -196,9 +196,9 @@ def _dir_with_longer_copy(member: MemberEvidence, min_index: int = 0) -> str:
 
     The copy must reach at least entry ``min_index``.
     """
-    wal = member.wal
+    wal = member.known_log
     assert wal
-    for directory in member.leftovers.folders if member.leftovers and not is_running(member) else ():
+    for directory in member.known_around.folders if member.known_around and not is_running(member) else ():
         same_member = (directory.cluster_id, directory.member_id) == (wal.cluster_id, wal.member_id)
         if same_member and directory.last_index > _end_index(member) and directory.last_index >= min_index:
             return directory.path
@@ -216,7 +216,7 @@ def _check_incarnation(member: MemberEvidence, with_wals: Sequence[MemberEvidenc
         return Reason("restored", reason)
     if reason := describe_later_restore(member, with_wals):
         return Reason("restored", reason)
-    alignment = member.sound_db.alignment if member.sound_db else None
+    alignment = member.sound_db.known_footing if member.sound_db else None
     if alignment and alignment.kind == "refuted":
         return Reason("db-not-from-wal", f"replaying this WAL cannot produce the member's db ({alignment.why})")
     return None
@@ -274,12 +274,12 @@ def _voters_lacking(
     """Return the voters among ``names`` whose WALs end before entry ``index``."""
     lacking: list[MemberEvidence] = []
     for member in with_wals:
-        assert member.wal
+        assert member.known_log
         if member.name not in names or member_id(member) not in voters:
             continue
         if is_running(member):
             continue  # the WAL may have grown since it was read
-        if not member.wal.end_is_read and may_have_reached(member, index):
+        if not member.known_log.end_is_read and may_have_reached(member, index):
             continue  # the damaged tail may hide the entry
         if _end_index(member) < index:
             lacking.append(member)
@@ -325,10 +325,10 @@ def _check_elections(
     voter's disk was wiped. For the first election that fails the check, return the ``candidates`` that could not have
     cast a valid vote, and an explanation.
     """
-    if not sets or head.wal is None:
+    if not sets or head.known_log is None:
         return (), ""
     voters = sets[-1].voters
-    for previous, entries in itertools.pairwise(head.wal.runs):
+    for previous, entries in itertools.pairwise(head.known_log.runs):
         if entries.first != previous.last + 1:
             continue
         ineligible = {
@@ -354,11 +354,11 @@ def _check_elections(
 
 
 def _join_term(member: MemberEvidence) -> int:
-    return member.wal.born_term if member.wal and member.wal.born_term > 1 else 0
+    return member.known_log.born_term if member.known_log and member.known_log.born_term > 1 else 0
 
 
 def _has_term_between(member: MemberEvidence, after: int, before: int) -> bool:
-    return member.wal is not None and any(after < entries.term < before for entries in member.wal.runs)
+    return member.known_log is not None and any(after < entries.term < before for entries in member.known_log.runs)
 
 
 def original_of_cut_wal(member: MemberEvidence) -> str:
@@ -367,17 +367,17 @@ def original_of_cut_wal(member: MemberEvidence) -> str:
     etcd takes a hole in its WAL for a torn end, cuts the WAL there, and starts. Its db is then ahead, but not at fault.
     The survey reads the original instead of the WAL only once etcd is stopped.
     """
-    db, wal = member.sound_db, member.wal
-    if not (db and wal and member.leftovers and is_running(member)) or wal.last_index >= db.consistent_index:
+    db, wal = member.sound_db, member.known_log
+    if not (db and wal and member.known_around and is_running(member)) or wal.last_index >= db.consistent_index:
         return ""
-    if len(db.peers) > 1 and not (db.alignment and db.alignment.kind in ("moved", "unclear", "refuted")):
+    if len(db.peers) > 1 and not (db.known_footing and db.known_footing.kind in ("moved", "unclear", "refuted")):
         return ""  # a follower may apply entries before it has saved them
-    return max((file.path for file in member.leftovers.files if file.kind == CUT_OFF_LOG), default="")
+    return max((file.path for file in member.known_around.files if file.kind == CUT_OFF_LOG), default="")
 
 
 def is_running(member: MemberEvidence) -> bool:
     """Return whether the member's etcd is running, in which case its WAL may have grown since it was read."""
-    return member.status is not None or (member.known_process is not None and member.known_process.running)
+    return member.known_live is not None or (member.known_process is not None and member.known_process.running)
 
 
 def may_have_reached(member: MemberEvidence, index: int) -> bool:
@@ -385,7 +385,7 @@ def may_have_reached(member: MemberEvidence, index: int) -> bool:
 
     etcd writes its WAL in pages, so a tail that looks like a torn write can hold at most one page of entries.
     """
-    wal = member.wal
+    wal = member.known_log
     if wal is None or wal.end == "clean":
         return False
     max_hidden = MAX_TORN_ENTRIES if wal.end == "torn" else wal.behind
@@ -394,9 +394,9 @@ def may_have_reached(member: MemberEvidence, index: int) -> bool:
 
 def has_unreadable_after(member: MemberEvidence, index: int) -> bool:
     """Return whether the member's WAL has unreadable entries after ``index``."""
-    return member.wal is not None and any(entries.last > index for entries in member.wal.unreadable)
+    return member.known_log is not None and any(entries.last > index for entries in member.known_log.unreadable)
 
 
 def _end_index(member: MemberEvidence) -> int:
-    assert member.wal
-    return member.wal.end_index
+    assert member.known_log
+    return member.known_log.end_index

@@ -54,7 +54,7 @@ def etcd_advice(certificate: Certificate, member: MemberEvidence, *, template: b
     if is_ca or kubernetes_advice(certificate.path) is AUTHORITY:
         return AUTHORITY
     if member.start.kubeadm and certificate.path.startswith(_KUBEADM_DIRECTORY):
-        is_serving = member.status and member.status.leader
+        is_serving = member.known_live and member.known_live.leader
         return f"on {member.host}, {KUBEADM}" if is_serving else REPAIR
     return signing_advice(certificate, member, certificate.names, template=template)
 

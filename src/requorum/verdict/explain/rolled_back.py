@@ -42,7 +42,7 @@ def records_of(survey: Survey, path: str) -> tuple[LeftoverRun, ...]:
 
 
 def _runs(survey: Survey) -> list[LeftoverRun]:
-    return [run for member in survey.members if member.leftovers for run in member.leftovers.runs]
+    return [run for member in survey.members if member.known_around for run in member.known_around.runs]
 
 
 def _is_data_of(run: LeftoverRun, path: str) -> bool:

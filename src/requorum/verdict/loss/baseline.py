@@ -114,7 +114,7 @@ def compute_baseline(survey: Survey, cluster: ClusterView, merged_wals: tuple[Me
     - An unproven baseline counts every write that a proven one would, and also those on disks that the proof rules out.
     """
     forks, members, head_wal = survey.forks, survey.members, cluster.head_wal
-    wals = tuple(member.wal for member in cluster.counted if member.wal)
+    wals = tuple(member.known_log for member in cluster.counted if member.known_log)
     unproven = proof_gaps.find_proof_gap(cluster, forks) or force_new_cluster.check_forced_head(cluster, members)
 
     best, trusted_revision, maybe_denied = _newest_state(survey, cluster, merged_wals)
@@ -189,9 +189,9 @@ def _known_states(cluster: ClusterView, merged_wals: tuple[MergedWal, ...]) -> l
             continue
         altered = member.name in cluster.db_checks.altered
         states.append((StoreState(index=db.applied_index, revision=db.revision, doubts=()), altered))
-        if member.replay:
-            shared_index = last_matching_index(member, cluster.head_wal, member.replay.to_index)
-            states.append((state_after(member.replay, db, shared_index), altered))
+        if member.known_tail:
+            shared_index = last_matching_index(member, cluster.head_wal, member.known_tail.to_index)
+            states.append((state_after(member.known_tail, db, shared_index), altered))
     for merged in merged_wals:
         if all(wal_slice.proven for wal_slice in merged.pieces):
             replay = merged.tail
@@ -208,8 +208,8 @@ def _last_known_index(cluster: ClusterView, best: StoreState) -> int:
     indexes = [best.index, cluster.head_wal.end_index if cluster.head_wal else 0]
     for member in cluster.counted:
         indexes.append(divergent_writes.trusted_db_index(member, cluster))
-        if member.wal:
-            indexes.append(member.wal.commit)
+        if member.known_log:
+            indexes.append(member.known_log.commit)
         if member.name not in cluster.diverged:
             indexes.append(known_commit(member))
     return max(indexes)
@@ -271,7 +271,7 @@ def _damaged_db_index(cluster: ClusterView, revision: int, *, unproven: bool) ->
 
 def _has_auth(member: MemberEvidence) -> bool:
     in_db = member.readable_db is not None and member.readable_db.auth_enabled
-    return in_db or (member.wal is not None and member.wal.auth_enabled_at > 0)
+    return in_db or (member.known_log is not None and member.known_log.auth_enabled_at > 0)
 
 
 def state_after(replay: ReplayResult, db: DbEvidence, index: int) -> StoreState:
@@ -294,7 +294,7 @@ def last_matching_index(member: MemberEvidence, head_wal: LogEvidence | None, to
     The result is ``to_index`` unless the WALs disagree on a term, or the most up-to-date WAL ends before ``to_index``.
     In those cases, it is the last index at which both have the same term.
     """
-    wal = member.wal
+    wal = member.known_log
     if head_wal is None or wal is None or wal is head_wal:
         return to_index
     last_match = 0
@@ -339,7 +339,7 @@ def count_writes_after(baseline: LossBaseline, index: int) -> tuple[int, tuple[s
 
 def entries_after(index: int, baseline: LossBaseline, cluster: ClusterView) -> int | None:
     """Return an upper bound on the entries after ``index`` on any timeline, or None if a voter's WAL was not read."""
-    ids_with_wal = {member_id(member) for member in cluster.counted if member.wal}
+    ids_with_wal = {member_id(member) for member in cluster.counted if member.known_log}
     if not cluster.voters or set(cluster.voters) - ids_with_wal:
         return None
     ends = [baseline.last_index, *(wal.last_index for wal in baseline.other_wals)]

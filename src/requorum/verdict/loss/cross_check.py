@@ -79,7 +79,7 @@ def _check_empty(survey: Survey, source: Source) -> str:
         return ""
     listed = [member.sound_db.peers for member in survey.members if member.sound_db]
     voters = min((sum(not peer.learner for peer in peers) for peers in listed if peers), default=len(survey.members))
-    with_entries = sum(bool(member.wal and member.wal.last_index) for member in survey.members)
+    with_entries = sum(bool(member.known_log and member.known_log.last_index) for member in survey.members)
     if 2 * with_entries >= voters:
         return ""
     return f"{source.id} is empty, and only {with_entries} of {voters} voters have a WAL that could show a write"
@@ -114,7 +114,9 @@ def _check_source(survey: Survey, source: Source, cluster: int = 0) -> tuple[int
 
 def _find_fit(survey: Survey, base: str, cluster: int) -> BaseFit | None:
     """Return the first proven or likely fit of db ``base`` with the WAL of a member of ``cluster`` (0 for any)."""
-    names = {member.name for member in survey.members if member.wal and cluster in (0, member.wal.cluster_id)}
+    names = {
+        member.name for member in survey.members if member.known_log and cluster in (0, member.known_log.cluster_id)
+    }
     for fit in survey.fits:
         if fit.base == base and fit.kind in ("proven", "likely") and fit.follows in names:
             return fit
@@ -123,13 +125,13 @@ def _find_fit(survey: Survey, base: str, cluster: int) -> BaseFit | None:
 
 def _wals_linked_to_members(survey: Survey) -> dict[str, LogEvidence]:
     """Return the members' WALs, and the WAL copies that agree with one or continue one, by name."""
-    wals = {member.name: member.wal for member in survey.members if member.wal}
+    wals = {member.name: member.known_log for member in survey.members if member.known_log}
     for copy in survey.wal_copies:
         if any(member.name in copy.agrees_with for member in survey.members):
             wals[copy.name] = copy.wal
     for member in survey.members:
-        if member.wal:
-            wals |= _continuations(survey, member.name, member.wal)
+        if member.known_log:
+            wals |= _continuations(survey, member.name, member.known_log)
     return wals
 
 
@@ -184,7 +186,7 @@ def _check_snapshot(survey: Survey, source: Source, cluster: int) -> tuple[int, 
         (member, member.sound_db)
         for member in survey.members
         if member.sound_db
-        if member.wal is None or cluster in (0, member.wal.cluster_id)
+        if member.known_log is None or cluster in (0, member.known_log.cluster_id)
         if not _is_contradicted(member) and not _is_outvoted(member, survey)
     ]
     base, floor, revision, shared, skipped = "", 0, 1, source.revision, 0
@@ -208,7 +210,9 @@ def _check_snapshot(survey: Survey, source: Source, cluster: int) -> tuple[int, 
 
 def cross_check_start(survey: Survey, start: StartAsIs) -> str:
     """Describe the writes that restarting the members on their existing data would lose, or return an empty string."""
-    wals = [(member, member.wal) for member in survey.members if member.name in start.members and member.wal]
+    wals = [
+        (member, member.known_log) for member in survey.members if member.name in start.members and member.known_log
+    ]
     if not wals:
         return ""
     head, wal = max(wals, key=lambda pair: (pair[1].last_term, pair[1].last_index))
@@ -242,7 +246,7 @@ def _missing_writes(survey: Survey, choice: _Choice) -> tuple[dict[int, list[_Sp
 
     Return their index ranges, keyed by term, and the names of the members and WAL copies that have those entries.
     """
-    wals = [(member.name, member.wal) for member in survey.members if member.wal]
+    wals = [(member.name, member.known_log) for member in survey.members if member.known_log]
     base = next((wal for name, wal in wals if name == (choice.follows or choice.base)), None)
     cluster_wals = [wal for _, wal in wals if choice.cluster in (0, wal.cluster_id)]
     head_wal = max(cluster_wals, key=lambda wal: (wal.last_term, wal.last_index), default=None)
@@ -314,7 +318,7 @@ def _no_op_indexes(name: str, survey: Survey) -> list[int]:
             examined.update(range(max(begin, replay.from_index + 1), min(end, replay.to_index) + 1))
             for entries in replay.writes:
                 wrote.update(range(max(begin, entries.first), min(end, entries.last) + 1))
-    wals = {member.name: member.wal for member in survey.members if member.wal}
+    wals = {member.name: member.known_log for member in survey.members if member.known_log}
     for other, wal in wals.items():
         for low, high in shared_spans[other]:
             examined.update(_non_writes(wal, low, min(high, wals[name].classified_above)))
@@ -325,8 +329,8 @@ def _trusted_replays(survey: Survey) -> Iterable[tuple[ReplayResult, str, int, i
     """Yield (replay, WAL name, first index, last index) for each WAL slice that was replayed onto a trusted base."""
     trusted = _trusted_bases(survey)
     for member in survey.members:
-        if member.name in trusted and member.replay:
-            yield member.replay, member.name, 1, member.replay.to_index
+        if member.name in trusted and member.known_tail:
+            yield member.known_tail, member.name, 1, member.known_tail.to_index
     for merged in survey.merged:
         if merged.base in trusted and all(wal_slice.proven for wal_slice in merged.pieces):
             for wal_slice in merged.pieces:
@@ -354,7 +358,12 @@ def _non_writes(wal: LogEvidence, first: int, last: int) -> Iterable[int]:
 
 def _shared_spans(name: str, other: str, survey: Survey) -> list[_Span]:
     """Return the index ranges in which the WALs of two members have the same entries."""
-    wals = [member.wal for wanted in (name, other) for member in survey.members if member.name == wanted and member.wal]
+    wals = [
+        member.known_log
+        for wanted in (name, other)
+        for member in survey.members
+        if member.name == wanted and member.known_log
+    ]
     if len(wals) < 2 or wals[0].cluster_id != wals[1].cluster_id:
         return []
     fork_index = _fork_index(name, other, survey.forks)
@@ -370,7 +379,7 @@ def _shared_spans(name: str, other: str, survey: Survey) -> list[_Span]:
 
 
 def _is_contradicted(member: MemberEvidence) -> bool:
-    alignment = member.readable_db.alignment if member.readable_db else None
+    alignment = member.readable_db.known_footing if member.readable_db else None
     return alignment is not None and alignment.kind in ("refuted", "altered", "unclear")
 
 
@@ -494,9 +503,9 @@ def _index_covered_by_base(survey: Survey, name: str, base: str) -> int:
     The dbs' records are compared, because members restored from one snapshot can share data but have different WALs.
     """
     db = next((member.sound_db for member in survey.members if member.name == name), None)
-    if name == base or db is None or db.alignment is None:
+    if name == base or db is None or db.known_footing is None:
         return 0
-    index_confirmed = db.alignment.kind == "records" and db.consistent_index == db.applied_index
+    index_confirmed = db.known_footing.kind == "records" and db.consistent_index == db.applied_index
     agreed, _ = _db_agreement(survey, name, base)
     return db.applied_index if index_confirmed and agreed >= db.last_revision else 0
 
@@ -539,9 +548,9 @@ def _check_revisions(survey: Survey, choice: _Choice) -> tuple[int, str]:
         db = member.sound_db
         if db is None or _is_outvoted(member, survey):
             continue
-        if member.wal and choice.cluster not in (0, member.wal.cluster_id):
+        if member.known_log and choice.cluster not in (0, member.known_log.cluster_id):
             continue
-        if db.alignment and db.alignment.kind in ("refuted", "altered"):
+        if db.known_footing and db.known_footing.kind in ("refuted", "altered"):
             continue
         agreed, differ = _db_agreement(survey, member.name, choice.base)
         differing = (
@@ -570,12 +579,12 @@ def _count_bumped_revisions(survey: Survey, member: MemberEvidence, after: int, 
 
     If the members recorded different ranges for the bump, only the intersection is used.
     """
-    cluster = member.wal.cluster_id if member.wal and member.wal.cluster_id else cluster
+    cluster = member.known_log.cluster_id if member.known_log and member.known_log.cluster_id else cluster
     records = [
         record
         for holder in survey.members
-        if holder.leftovers
-        for record in holder.leftovers.runs
+        if holder.known_around
+        for record in holder.known_around.runs
         if cluster and record.rebuilt_cluster_id == cluster
     ]
     if not records:

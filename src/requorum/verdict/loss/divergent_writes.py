@@ -62,7 +62,7 @@ def writes_in_leftover_dirs(cluster: ClusterView, last: int, survey: Survey) -> 
     ahead: list[DivergentWrites] = []
     overwritten: list[DivergentWrites] = []
     for member in survey.members:
-        for directory in member.leftovers.folders if member.leftovers and cluster.cluster_id else ():
+        for directory in member.known_around.folders if member.known_around and cluster.cluster_id else ():
             if directory.cluster_id != cluster.cluster_id:
                 continue
             if diverged := _writes_in_diverged_dir(member, directory, cluster, survey):
@@ -106,10 +106,10 @@ def extending_copies(survey: Survey, cluster: ClusterView) -> list[WalCopy]:
     A copy that begins after that entry qualifies if it shares entries with another such copy.
     """
     head = cluster.head
-    if head is None or head.wal is None:
+    if head is None or head.known_log is None:
         return []
-    term, index = head.wal.last
-    ahead = [copy for copy in survey.wal_copies if copy.wal.last > head.wal.last]
+    term, index = head.known_log.last
+    ahead = [copy for copy in survey.wal_copies if copy.wal.last > head.known_log.last]
     later = [copy for copy in ahead if all(entries.first > index for entries in copy.wal.runs)]
     linked = [
         copy
@@ -180,7 +180,7 @@ def _first_overwritten_index(member: MemberEvidence, directory: LeftoverDir, clu
     to elect a leader that lacks acknowledged entries, which are then overwritten too. ``--force-new-cluster``
     overwrites entries without starting a new term.
     """
-    wal, head_wal = member.wal, cluster.head_wal
+    wal, head_wal = member.known_log, cluster.head_wal
     if head_wal and head_wal.member_id != directory.member_id:
         forced, former_voters = find_forced_removals(head_wal)
         if directory.member_id in former_voters and forced <= directory.last_index:
@@ -190,7 +190,7 @@ def _first_overwritten_index(member: MemberEvidence, directory: LeftoverDir, clu
     fork = min((entries.first for entries in head_wal.runs if entries.term > directory.last_term), default=0)
     if not 0 < fork <= directory.last_index:
         return 0
-    wals = [member.wal for member in cluster.counted if member.wal]
+    wals = [member.known_log for member in cluster.counted if member.known_log]
     term_ends_at_fork = any(
         entries.term == directory.last_term and entries.last == fork - 1 for other in wals for entries in other.runs
     )
@@ -217,7 +217,7 @@ def writes_on_other_timelines(
         ]
     groups: list[list[MemberEvidence]] = []
     for member in diverging:
-        if member.wal is None:
+        if member.known_log is None:
             continue
         group = next(
             (
@@ -233,21 +233,25 @@ def writes_on_other_timelines(
             group.append(member)
     divergent = [
         DivergentWrites(
-            names=(member.wal.cut_off.path,),
-            fork=member.wal.cut_off.fork,
-            last=member.wal.cut_off.last,
-            writes=member.wal.cut_off.writes,
+            names=(member.known_log.cut_off.path,),
+            fork=member.known_log.cut_off.fork,
+            last=member.known_log.cut_off.last,
+            writes=member.known_log.cut_off.writes,
         )
         for member in cluster.counted
-        if member.wal and member.wal.cut_off is not None
+        if member.known_log and member.known_log.cut_off is not None
     ][:1]
     for group in groups:
         extents = []
         for member in group:
-            assert member.wal
+            assert member.known_log
             overlaps = wals_overlap(member, head, forks)  # if not, the fork point has been purged
-            index = _earliest_possible_fork(member.wal, head, find_fork_point(member, head, forks)) if overlaps else 1
-            extents.append((index, *_timeline_extent(member, member.wal, index, cluster, compared, overlaps=overlaps)))
+            index = (
+                _earliest_possible_fork(member.known_log, head, find_fork_point(member, head, forks)) if overlaps else 1
+            )
+            extents.append(
+                (index, *_timeline_extent(member, member.known_log, index, cluster, compared, overlaps=overlaps))
+            )
         divergent.append(
             DivergentWrites(
                 names=tuple(sorted(member.name for member in group)),
@@ -278,7 +282,7 @@ def _timeline_extent(
     if db := member.sound_db:
         unique_writes = _unique_db_writes(member, cluster, compared)
         # Trust the db's index only if the WAL confirms it.
-        applied = db.applied_index if db.alignment and db.alignment.kind in ("records", "start") else 0
+        applied = db.applied_index if db.known_footing and db.known_footing.kind in ("records", "start") else 0
         if wal.restored_at or (applied and not (unique_writes and overlaps)):
             return end, unique_writes + max_writes_from(wal, max(index, applied + 1))
     return end, max_writes_from(wal, index) + _db_writes_after(member, cluster, max(end, index - 1))
@@ -304,14 +308,14 @@ def check_unreadable_timelines(
     otherwise.
     """
     for member in successor_members(cluster, members):
-        if member.wal is None or not member.wal.end_is_read:
+        if member.known_log is None or not member.known_log.end_is_read:
             return Reason(
                 "other-timeline-unreadable",
                 f"{member.name} formed a separate cluster, and no complete WAL shows which writes that cluster "
                 "acknowledged",
             )
     for member in cluster.rivals:
-        if cluster.head is not None and member.wal and not member.wal.end_is_read:
+        if cluster.head is not None and member.known_log and not member.known_log.end_is_read:
             fork = find_fork_point(member, cluster.head, forks)
             return Reason(
                 "other-timeline-unreadable",
@@ -326,9 +330,9 @@ def _earliest_possible_fork(wal: LogEvidence, head: MemberEvidence, fork: int) -
 
     The entries just before ``fork`` may be unreadable, or missing from a WAL that ends before its db.
     """
-    if head.wal:
-        fork = min(fork, wal.last_index + 1, head.wal.last_index + 1)
-    unreadable = [*wal.unreadable, *(head.wal.unreadable if head.wal else ())]
+    if head.known_log:
+        fork = min(fork, wal.last_index + 1, head.known_log.last_index + 1)
+    unreadable = [*wal.unreadable, *(head.known_log.unreadable if head.known_log else ())]
     while any(entries.first <= fork - 1 <= entries.last for entries in unreadable):
         fork -= 1
     return fork
@@ -343,18 +347,18 @@ def writes_in_other_clusters(
     """
     divergent = []
     for member in members:
-        if member.wal is None or member.wal.cluster_id in (0, cluster.cluster_id):
+        if member.known_log is None or member.known_log.cluster_id in (0, cluster.cluster_id):
             continue
-        index = 1 + (member.wal.restored_at or 0)
-        last, writes = member.wal.end_index, max_writes_from(member.wal, index)
+        index = 1 + (member.known_log.restored_at or 0)
+        last, writes = member.known_log.end_index, max_writes_from(member.known_log, index)
         shared = _last_shared_revision(member, cluster, compared)
         if shared > 1:  # both clusters have the same data up to the snapshot that this one was restored from
             restore_revision = cluster_restore_revision(cluster.counted)
             if not _differs_up_to(restore_revision, member, cluster, compared):
                 shared = max(shared, restore_revision)
             writes = writes_after(member, shared)
-        elif member.wal.restored_at and member.sound_db:
-            writes = max_writes_from(member.wal, max(index, member.sound_db.applied_index + 1))
+        elif member.known_log.restored_at and member.sound_db:
+            writes = max_writes_from(member.known_log, max(index, member.sound_db.applied_index + 1))
             writes += _unique_db_writes(member, cluster, compared)
         description = "has writes that were made in another cluster"
         divergent.append(
@@ -386,7 +390,7 @@ def successor_members(cluster: ClusterView, members: Sequence[MemberEvidence]) -
     because it had no quorum to accept writes. So is a member of the older cluster from which this one was rebuilt.
     """
     head_wal = cluster.head_wal
-    with_wals = [member for member in cluster.counted if member.wal] or cluster.counted
+    with_wals = [member for member in cluster.counted if member.known_log] or cluster.counted
     stopped_at = max((member.readable_db.modified for member in with_wals if member.readable_db), default="")
     known_ids = {*cluster.voters, *(head_wal.founders if head_wal is not None else ())}
     return tuple(
@@ -394,13 +398,13 @@ def successor_members(cluster: ClusterView, members: Sequence[MemberEvidence]) -
         for member in members
         if _is_successor_db(member, known_ids, stopped_at)
         or (
-            member.wal
-            and member.wal.cluster_id not in (0, cluster.cluster_id)
-            and member.wal.restored_at is not None
-            and member.wal.voter_sets
-            and member.wal.voter_sets[-1].voters == (member.wal.member_id,)
-            and not (head_wal is not None and head_wal.restored_at and not member.wal.restored_at)
-            and (member.readable_db.modified > stopped_at if member.readable_db else bool(member.wal.restored_at))
+            member.known_log
+            and member.known_log.cluster_id not in (0, cluster.cluster_id)
+            and member.known_log.restored_at is not None
+            and member.known_log.voter_sets
+            and member.known_log.voter_sets[-1].voters == (member.known_log.member_id,)
+            and not (head_wal is not None and head_wal.restored_at and not member.known_log.restored_at)
+            and (member.readable_db.modified > stopped_at if member.readable_db else bool(member.known_log.restored_at))
         )
     )
 
@@ -421,8 +425,8 @@ def predecessor_members(
     return tuple(
         member
         for member in members
-        if member.wal
-        and member.wal.cluster_id not in (0, cluster.cluster_id)
+        if member.known_log
+        and member.known_log.cluster_id not in (0, cluster.cluster_id)
         and member not in successors
         and (head_wal.restored_at is not None or max_unique_writes(member, disjoint))
         and shares_members(member, members, cluster.cluster_id)
@@ -435,7 +439,7 @@ def _is_successor_db(member: MemberEvidence, known_ids: Collection[int], stopped
     Such a db was modified after ``stopped_at``, and its only member is not in ``known_ids``.
     """
     db = member.sound_db
-    if member.wal or db is None or not known_ids:
+    if member.known_log or db is None or not known_ids:
         return False
     return len(db.peers) == 1 and db.peers[0].id not in known_ids and db.modified > stopped_at
 

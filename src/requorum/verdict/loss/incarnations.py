@@ -29,8 +29,8 @@ def other_incarnation_dbs(cluster: ClusterView, baseline: LossBaseline) -> dict[
         elif reason := describe_term_mismatch(member, baseline):
             reasons[member.name] = reason
         elif (
-            member.wal is None
-            and db.alignment is None
+            member.known_log is None
+            and db.known_footing is None
             and baseline.wal is not None
             and db.consistent_index > baseline.wal.last_index
         ):
@@ -43,8 +43,8 @@ def other_incarnation_dbs(cluster: ClusterView, baseline: LossBaseline) -> dict[
                 f"{rejoined} rejoined the cluster with an empty disk"
             )
     for rival in cluster.rivals:
-        if rival.readable_db and rival.readable_db.alignment and rival.readable_db.alignment.kind == "refuted":
-            reasons[rival.name] = _describe_untrusted_db(rival, rival.readable_db.alignment.why)
+        if rival.readable_db and rival.readable_db.known_footing and rival.readable_db.known_footing.kind == "refuted":
+            reasons[rival.name] = _describe_untrusted_db(rival, rival.readable_db.known_footing.why)
     return reasons
 
 
@@ -59,7 +59,7 @@ def _rejoined_member_ahead(member: MemberEvidence, cluster: ClusterView) -> str:
     longer WAL may not contain the entries that this db applied, because the wiped member may have voted for a different
     leader.
     """
-    wal, db = member.wal, member.readable_db
+    wal, db = member.known_log, member.readable_db
     if wal is None or db is None or db.consistent_index <= wal.last_index:
         return ""
     emptied = [other for other in cluster.counted if other.name in cluster.wal_checks.excluded and other is not member]
@@ -67,7 +67,7 @@ def _rejoined_member_ahead(member: MemberEvidence, cluster: ClusterView) -> str:
         (
             other.name
             for other in emptied
-            if other.wal and other.wal.born_term > 1 and other.wal.last_index > wal.last_index
+            if other.known_log and other.known_log.born_term > 1 and other.known_log.last_index > wal.last_index
         ),
         "",
     )
@@ -79,7 +79,7 @@ def describe_term_mismatch(member: MemberEvidence, baseline: LossBaseline) -> st
     A mismatch means that the db is from another timeline. The check is skipped if the member's own WAL has an entry at
     the db's consistent index.
     """
-    db, head_wal, wal = member.readable_db, baseline.wal, member.wal
+    db, head_wal, wal = member.readable_db, baseline.wal, member.known_log
     if head_wal is None or db is None:
         return ""
     index = db.consistent_index

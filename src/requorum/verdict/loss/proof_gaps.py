@@ -48,7 +48,7 @@ def find_proof_gap(cluster: ClusterView, forks: Sequence[Fork]) -> Doubt | None:
     return (
         _check_committed_entries(cluster, forks)
         or _check_applied_entries(cluster)
-        or check_replays([member.replay for member in cluster.counted])
+        or check_replays([member.known_tail for member in cluster.counted])
     )
 
 
@@ -75,7 +75,7 @@ def _check_applied_entries(cluster: ClusterView) -> Doubt | None:
         return None
     for holder in cluster.counted:
         db = holder.sound_db
-        if db is None or (holder.wal and holder.wal.last_index >= db.applied_index):
+        if db is None or (holder.known_log and holder.known_log.last_index >= db.applied_index):
             continue
         checks = cluster.db_checks
         if holder.name in (*checks.rejected, *checks.altered, *cluster.diverged):
@@ -94,8 +94,8 @@ def _check_applied_entries(cluster: ClusterView) -> Doubt | None:
             member_id(member): member.name
             for member in cluster.counted
             if member_id(member) in cluster.voters
-            and member.wal
-            and member.wal.last_index < db.applied_index
+            and member.known_log
+            and member.known_log.last_index < db.applied_index
             and not may_have_reached(member, db.applied_index)
         }
         if len(cluster.voters) - len(lacking) < majority(len(cluster.voters)):
@@ -117,7 +117,7 @@ def _removed_voters_read(cluster: ClusterView, voter_set: VoterSet) -> set[int]:
     voter_ids = set()
     for member in cluster.former_members:
         voter_id = member_id(member)
-        if head_wal is None or voter_id not in voter_set.voters or member.wal is None:
+        if head_wal is None or voter_id not in voter_set.voters or member.known_log is None:
             continue
         removed_at = next(
             (
@@ -127,7 +127,7 @@ def _removed_voters_read(cluster: ClusterView, voter_set: VoterSet) -> set[int]:
             ),
             0,
         )
-        if removed_at and removed_at <= member.wal.last_index <= head_wal.last_index and was_read_to_end(member):
+        if removed_at and removed_at <= member.known_log.last_index <= head_wal.last_index and was_read_to_end(member):
             voter_ids.add(voter_id)
     return voter_ids
 
@@ -141,23 +141,25 @@ def _check_committed_entries(cluster: ClusterView, forks: Sequence[Fork]) -> Dou
     """
     members = (*cluster.counted, *cluster.rivals)
     for holder in members:
-        if holder.wal is None:
+        if holder.known_log is None:
             continue
-        commit = holder.wal.commit
+        commit = holder.known_log.commit
         others = [
             member for member in members if member is not holder and _lacks_committed_entry(member, holder, forks)
         ]
         if not any((member in cluster.rivals) != (holder in cluster.rivals) for member in others):
             continue  # wal_checks handles lagging members and deposed leaders within one timeline
         sets = [
-            *holder.wal.voter_sets[:1],
-            *(voter_set for voter_set in holder.wal.voter_sets if voter_set.index <= commit),
+            *holder.known_log.voter_sets[:1],
+            *(voter_set for voter_set in holder.known_log.voter_sets if voter_set.index <= commit),
         ]
         voters = sets[-1].voters if sets else ()
         lacking = {
             member_id(member): member.name
             for member in others
-            if member_id(member) in voters and member.wal and not force_new_cluster.find_forced_removals(member.wal)[0]
+            if member_id(member) in voters
+            and member.known_log
+            and not force_new_cluster.find_forced_removals(member.known_log)[0]
         }
         if voters and len(voters) - len(lacking) < majority(len(voters)):
             return Reason(
@@ -171,11 +173,13 @@ def _check_committed_entries(cluster: ClusterView, forks: Sequence[Fork]) -> Dou
 
 def _lacks_committed_entry(member: MemberEvidence, holder: MemberEvidence, forks: Sequence[Fork]) -> bool:
     """Return whether the WAL of ``member`` lacks an entry that ``holder`` records as committed."""
-    if member.wal is None or holder.wal is None:
+    if member.known_log is None or holder.known_log is None:
         return False
-    if 0 < find_fork_point(member, holder, forks) <= holder.wal.commit:
+    if 0 < find_fork_point(member, holder, forks) <= holder.known_log.commit:
         return True
-    return member.wal.last_index < holder.wal.commit and not may_have_reached(member, holder.wal.commit)
+    return member.known_log.last_index < holder.known_log.commit and not may_have_reached(
+        member, holder.known_log.commit
+    )
 
 
 def _pre_fork_voter_sets(cluster: ClusterView, forks: Sequence[Fork]) -> tuple[VoterSet, ...]:
@@ -183,12 +187,12 @@ def _pre_fork_voter_sets(cluster: ClusterView, forks: Sequence[Fork]) -> tuple[V
 
     Later voter sets belong to only one timeline, so they prove nothing about the other timelines.
     """
-    if cluster.head is None or cluster.head.wal is None:
+    if cluster.head is None or cluster.head.known_log is None:
         return ()
     pre_fork_sets = []
     for rival in cluster.rivals:
         index = find_fork_point(rival, cluster.head, forks)
-        before = [voter_set for voter_set in cluster.head.wal.voter_sets if voter_set.index < index]
+        before = [voter_set for voter_set in cluster.head.known_log.voter_sets if voter_set.index < index]
         pre_fork_sets += before[-1:]
     return tuple(pre_fork_sets)
 
@@ -211,7 +215,7 @@ def check_commit_beyond_wals(cluster: ClusterView, reached: int) -> Doubt | None
     Nothing is reported if the entry could be in the unreadable end of a WAL, or if the index is at most ``reached``.
     ``reached`` is the last index for which data is known to exist.
     """
-    wals = [(member, member.wal) for member in cluster.counted if member.wal]
+    wals = [(member, member.known_log) for member in cluster.counted if member.known_log]
     end = max([reached, *(wal.end_index for _, wal in wals)])
     for member, wal in wals:
         commit = wal.commit
@@ -236,8 +240,8 @@ def check_db_ahead_of_repair(cluster: ClusterView, trusted_revision: int) -> tup
         if member.readable_db
         # Its newest records match no remaining WAL entry, or damage has prevented that check.
         and (member.name in cluster.db_checks.altered or not member.sound_db)
-        and member.leftovers
-        and any(file.kind == CUT_OFF_LOG for file in member.leftovers.files)
+        and member.known_around
+        and any(file.kind == CUT_OFF_LOG for file in member.known_around.files)
     ]
     revision, name = max(candidates, default=(0, ""))
     if revision <= trusted_revision:
@@ -272,7 +276,7 @@ def check_db_beyond_wals(cluster: ClusterView, last: int, max_revision: int) -> 
     """
     for member in cluster.counted:
         db = member.sound_db
-        if member.wal or db is None:
+        if member.known_log or db is None:
             continue
         if member.name in cluster.diverged and db.consistent_index > last and db.revision > max_revision:
             return Reason(
@@ -292,12 +296,12 @@ def check_data_before_restore(
     A restore assigns new IDs and restarts the raft log, so IDs and indexes cannot be compared. This check uses peer
     URLs and revisions instead.
     """
-    if not any(member.wal and member.wal.restored_at for member in cluster.counted):
+    if not any(member.known_log and member.known_log.restored_at for member in cluster.counted):
         return None
     urls = {
         url
         for member in cluster.counted
-        for part in (member.readable_db, member.wal)
+        for part in (member.readable_db, member.known_log)
         if part
         for peer in part.peers
         for url in peer.peer_urls
@@ -308,8 +312,8 @@ def check_data_before_restore(
     candidates = [
         (directory.revision + max(directory.last_index - directory.consistent_index, 0), member.name, directory.path)
         for member in members
-        if member.leftovers
-        for directory in member.leftovers.folders
+        if member.known_around
+        for directory in member.known_around.folders
         if directory.cluster_id not in (0, cluster.cluster_id) and not directory.note
         if any(url in urls or url.rpartition(":")[2] in ports for url in directory.urls)
     ]
@@ -334,12 +338,15 @@ def server_log_high_water(cluster: ClusterView, field: Literal["index", "revisio
     - the log has a different member ID, as it does after a recovery was rolled back.
     """
     marks = [
-        (getattr(member.leftovers.written, field), f"{member.name}'s server log ({member.leftovers.written.where})")
+        (
+            getattr(member.known_around.written, field),
+            f"{member.name}'s server log ({member.known_around.written.where})",
+        )
         for member in cluster.counted
-        if member.leftovers
-        and member.wal
-        and member.wal.last_term > 1
-        and member.leftovers.written.member_id == member.wal.member_id
+        if member.known_around
+        and member.known_log
+        and member.known_log.last_term > 1
+        and member.known_around.written.member_id == member.known_log.member_id
         and member.name not in cluster.db_checks.forced  # a one-member cluster commits without the others
         and not is_running(member)
     ]

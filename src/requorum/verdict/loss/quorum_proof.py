@@ -18,7 +18,7 @@ ASSUMPTION = "assuming that each disk kept all fsynced data"
 
 def build_quorum_proof(baseline: LossBaseline, cluster: ClusterView) -> QuorumProof | None:
     """Return the quorum proof for the cluster's WALs, or None if no WAL is left."""
-    wals = [(member, member.wal) for member in cluster.counted if member.wal]
+    wals = [(member, member.known_log) for member in cluster.counted if member.known_log]
     if baseline.wal is None:
         return None
     head_wal, excluded = baseline.wal, cluster.wal_checks.excluded

@@ -23,9 +23,9 @@ def drop_torn_tails(survey: Survey, cluster: ClusterView) -> tuple[Survey, tuple
     """Return the survey with unacknowledged torn WAL tails removed, and a finding for each removed tail."""
     findings = []
     for member in cluster.counted:
-        if member.wal is None or is_running(member):
+        if member.known_log is None or is_running(member):
             continue
-        if last := _index_before_torn_tail(member, member.wal, cluster):
+        if last := _index_before_torn_tail(member, member.known_log, cluster):
             text = (
                 f"the WAL is damaged after entry {last}, but the affected entries never reached a quorum and "
                 "were not acknowledged"
@@ -33,7 +33,7 @@ def drop_torn_tails(survey: Survey, cluster: ClusterView) -> tuple[Survey, tuple
             findings.append(Finding(code="torn-tail", level="info", subject=member.name, text=text))
             members = tuple(_truncate_evidence(other, last) if other is member else other for other in survey.members)
             merged = tuple(
-                _truncate_merged(other, last, member.wal.term_at(last)) if other.follows == member.name else other
+                _truncate_merged(other, last, member.known_log.term_at(last)) if other.follows == member.name else other
                 for other in survey.merged
                 if other.follows != member.name or other.tail.from_index < last
             )
@@ -47,9 +47,9 @@ def _index_before_torn_tail(holder: MemberEvidence, wal: LogEvidence, cluster: C
     This is the index at which the most up-to-date of the other members' WALs ends.
     """
     others = [
-        member.wal
+        member.known_log
         for member in cluster.counted
-        if member is not holder and member.name not in cluster.wal_checks.excluded and member.wal
+        if member is not holder and member.name not in cluster.wal_checks.excluded and member.known_log
     ]
     term, index = max((other.last for other in others), default=(0, 0))
     damaged = has_unreadable_after(holder, index) or not wal.end_is_read
@@ -85,7 +85,7 @@ def _truncate_merged(merged: MergedWal, last: int, term: int) -> MergedWal:
 
 
 def _truncate_evidence(member: MemberEvidence, last: int) -> MemberEvidence:
-    wal, replay = member.wal, member.replay
+    wal, replay = member.known_log, member.known_tail
     assert wal
     term_ranges = tuple(
         TermRange(first=entries.first, last=min(entries.last, last), term=entries.term)

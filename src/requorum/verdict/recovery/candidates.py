@@ -254,7 +254,7 @@ def loss_order(loss: Loss) -> tuple[bool, int, bool, bool]:
 
 def as_started(member: MemberEvidence, loss: Loss) -> Source | None:
     """Describe what a member has once it starts on its own db and WAL. This is no source to rebuild from."""
-    db, replay = member.sound_db, member.replay
+    db, replay = member.sound_db, member.known_tail
     if db is None or replay is None:
         return None
     return Source(

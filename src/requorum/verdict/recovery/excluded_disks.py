@@ -40,8 +40,8 @@ def _has_more_than_restore(db: DbEvidence, case: TimelineCase) -> bool:
     best = case.candidates[0] if case.candidates else None
     if best is None or best.base is None:
         return False
-    restored = {member.name for member in case.cluster.counted if member.wal and member.wal.restored_at}
-    if best.member not in restored or db.reapplied or (db.alignment and db.alignment.kind == "altered"):
+    restored = {member.name for member in case.cluster.counted if member.known_log and member.known_log.restored_at}
+    if best.member not in restored or db.reapplied or (db.known_footing and db.known_footing.kind == "altered"):
         return False
     # A restore starts the raft index again, so an earlier db is far ahead by its index. A bump is not a write.
     return db.consistent_index > best.end.to_index and db.revision - db.bumped > best.revision - best.base.db.bumped
@@ -72,7 +72,9 @@ def ahead_of(case: TimelineCase, excluded: Sequence[Candidate]) -> list[Candidat
     best = case.candidates[0] if case.candidates else None
     if best is None or best.base is None or best.pieces:
         return []
-    if best.member and any(member.wal is None or member.wal.possible_writes for member in case.cluster.counted):
+    if best.member and any(
+        member.known_log is None or member.known_log.possible_writes for member in case.cluster.counted
+    ):
         return []
     ours = identity.of_db(best.base.db)
     higher = [other for other in excluded if other.revision > best.revision]

@@ -34,7 +34,7 @@ def own_files(member: MemberEvidence, cluster: ClusterView, baseline: LossBaseli
     elif member.name in cluster.db_checks.forced and cluster.db_checks.unbounded:
         count = Loss.unknown(cluster.db_checks.unbounded)
     db_only = replace(_db_only(member, count), entries_after=entries_after(db.applied_index, baseline, cluster))
-    replay = member.replay
+    replay = member.known_tail
     if replay is None or replay.to_index <= replay.from_index:
         return [db_only]
     shared = last_matching_index(member, baseline.wal, replay.to_index)
@@ -77,7 +77,7 @@ def rejected_dbs(survey: Survey, cluster: ClusterView, baseline: LossBaseline) -
         text = f"the db failed a consistency check: {cluster.db_checks.rejected[member.name]}"
         own = last_resorts(member, Reason("db-contradicted", text))
         found += own
-        ran = member.wal is not None and member.wal.last_index > (member.wal.restored_at or 0)
+        ran = member.known_log is not None and member.known_log.last_index > (member.known_log.restored_at or 0)
         for merged in survey.merged if ran and _matches_wal(member) else ():
             if merged.base == member.name and merged.follows in counted and merged.tail.revision > own[0].revision:
                 found.append(candidates.as_last_resort(replays.replay(merged, survey, cluster, baseline), own[0].count))
@@ -87,23 +87,23 @@ def rejected_dbs(survey: Survey, cluster: ClusterView, baseline: LossBaseline) -
 def last_resorts(member: MemberEvidence, doubt: Doubt) -> list[Candidate]:
     """Return a member's untrusted db as a last resort with an unknown loss, also with its own WAL if the two match."""
     db_only = replace(_db_only(member, Loss.unknown(doubt)), last_resort=True)
-    alignment = member.readable_db.alignment if member.readable_db else None
+    alignment = member.readable_db.known_footing if member.readable_db else None
     if alignment and alignment.kind == "altered":
         text = f"{doubt.text}; the db's data does not match the WAL entries ({alignment.why})"
         return [replace(candidates.unpredictable(db_only, text), count=Loss.unknown(replace(doubt, text=text)))]
-    if member.replay and member.replay.writes and _matches_wal(member):
+    if member.known_tail and member.known_tail.writes and _matches_wal(member):
         return [_with_own_wal(db_only, member), db_only]
     return [db_only]
 
 
 def _matches_wal(member: MemberEvidence) -> bool:
     """Return whether the member's WAL shows at which entry the data in its db ends."""
-    db, wal = member.sound_db, member.wal
-    if db is None or wal is None or db.alignment is None or db.reapplied:
+    db, wal = member.sound_db, member.known_log
+    if db is None or wal is None or db.known_footing is None or db.reapplied:
         return False
-    if db.alignment.kind == "start":
+    if db.known_footing.kind == "start":
         return any(peer.id == wal.member_id for peer in db.peers)
-    return db.alignment.kind in ("records", "moved", "beyond")
+    return db.known_footing.kind in ("records", "moved", "beyond")
 
 
 def _base(member: MemberEvidence) -> Base:
@@ -117,6 +117,6 @@ def _db_only(member: MemberEvidence, count: Loss) -> Candidate:
 
 
 def _with_own_wal(db_only: Candidate, member: MemberEvidence) -> Candidate:
-    assert member.replay
-    base = replace(_base(member), wal_dir=member.wal.wal_dir if member.wal else member.wal_dir)
-    return replace(db_only, id=f"{member.name}: db + own log", base=base, end=member.replay)
+    assert member.known_tail
+    base = replace(_base(member), wal_dir=member.known_log.wal_dir if member.known_log else member.wal_dir)
+    return replace(db_only, id=f"{member.name}: db + own log", base=base, end=member.known_tail)

@@ -61,7 +61,7 @@ def _partly_verified_bases(cluster: ClusterView) -> set[str]:
     return {
         member.name
         for member in cluster.former_members
-        if (db := member.sound_db) and db.alignment and db.alignment.kind == "records" and not db.of_its_log
+        if (db := member.sound_db) and db.known_footing and db.known_footing.kind == "records" and not db.of_its_log
         if member.name not in cluster.diverged
     }
 
@@ -114,7 +114,7 @@ def unproven_replays(
     """
     trusted = trusted_merges(survey, cluster)
     bare_bases = {other.base_name: other for other in others if other.kind in (BARE_DB, SNAPSHOT)}
-    scans = [member.leftovers for member in cluster.counted if member.leftovers]
+    scans = [member.known_around for member in cluster.counted if member.known_around]
     fetched = {file.path for scan in scans for file in scan.files if file.kind == STRAY_WAL}
     for merged in survey.merged:
         bare, fit = bare_bases.get(merged.base), survey.fit_of(merged.base, merged.follows)
@@ -193,7 +193,7 @@ def _outlasts_members(merged: MergedWal, survey: Survey) -> bool:
 
     A later leader may have replaced their last entries, which makes the two look like different timelines.
     """
-    wals = {member.name: member.wal for member in survey.members if member.wal}
+    wals = {member.name: member.known_log for member in survey.members if member.known_log}
     return any(
         copy.name == merged.follows
         and not wals.keys().isdisjoint(copy.agrees_with)
@@ -216,10 +216,10 @@ def most_complete(survey: Survey, sources: Sequence[Source]) -> str:
 
 def beyond_unused_restore(survey: Survey, cluster: ClusterView, sources: Sequence[Source]) -> Source | None:
     """Return the replay of a WAL that a manual restore replaced, if the restored members have no write of their own."""
-    wals = [member.wal for member in cluster.counted if member.wal]
+    wals = [member.known_log for member in cluster.counted if member.known_log]
     if not (wals and all(wal.unused_since_restore for wal in wals)):
         return None
-    runs = tuple(f"{run.path}/" for member in survey.members if member.leftovers for run in member.leftovers.runs)
+    runs = tuple(f"{run.path}/" for member in survey.members if member.known_around for run in member.known_around.runs)
     by_hand = {copy.name for copy in survey.wal_copies if not copy.path.startswith(runs)}
     restored = max((member.readable_db.revision for member in cluster.counted if member.readable_db), default=0)
     replays = _replays_by_id(survey)
@@ -244,7 +244,7 @@ def _is_later(source: Source, merged: MergedWal, survey: Survey) -> bool:
     sound = [snapshot for snapshot in survey.snapshots if snapshot.sound_db]
     places = {(copy.host, copy.path) for copy in survey.wal_copies if copy.name == merged.follows}
     date = backup_order.taken_at(source.db, source.modified)
-    for run in (run for member in survey.members if member.leftovers for run in member.leftovers.runs):
+    for run in (run for member in survey.members if member.known_around for run in member.known_around.runs):
         # A finished rebuild has either replayed the WAL that it set aside, or discarded it with the operator's consent.
         replaced = run.state == "finished" and any(path.startswith(f"{run.path}/old") for _, path in places)
         started = backup_order.parse_time(run.run) if replaced and run.rebuilt_cluster_id else None

@@ -28,7 +28,7 @@ _NO_BOUND = "the db was salvaged, and nothing shows how many writes followed it"
 
 def worth_salvaging(survey: Survey, verdict: Verdict, source_id: str) -> list[Holder]:
     """Return the damaged dbs that may improve on ``verdict``, and the one that ``source_id`` names."""
-    if any(member.status and member.status.leader for member in survey.members):
+    if any(member.known_live and member.known_live.leader for member in survey.members):
         return []
     wanted = [holder for holder in list_damaged(survey) if not _is_covered(holder, verdict.source)]
     if verdict.start or any(source.loss.proven_none for source in verdict.sources):
@@ -43,7 +43,7 @@ def _hides_its_end(holder: Holder, best: Source) -> bool:
     """Return whether a member's WAL is too short or damaged to show that its db has nothing after ``best``."""
     if not isinstance(holder, MemberEvidence):
         return False
-    return holder.wal is None or (bool(holder.wal.faults) and holder.wal.last[1] <= best.to_index)
+    return holder.known_log is None or (bool(holder.known_log.faults) and holder.known_log.last[1] <= best.to_index)
 
 
 def _is_covered(holder: Holder, best: Source | None) -> bool:
@@ -184,7 +184,7 @@ def question(survey: Survey, sources: Sequence[Source], unread: str) -> Reason[T
 
 def _has_every_known_write(best: Source, survey: Survey) -> bool:
     """Return whether a source reaches the end of the members' WALs, and no damaged db is seen to be ahead of it."""
-    ends = [member.wal.last[1] for member in survey.members if member.wal]
+    ends = [member.known_log.last[1] for member in survey.members if member.known_log]
     ahead = any(db.revision > best.revision for holder in list_damaged(survey) if (db := holder.readable_db))
     return bool(ends) and best.to_index >= max(ends) and not ahead
 

@@ -201,9 +201,9 @@ def may_be_torn(snapshot: SnapshotEvidence, survey: Survey, cluster: ClusterView
     checksum, was found next to a data dir, or matches a member's db.
     """
     db = snapshot.readable_db
-    has_checksum = db is not None and db.status is not None and db.status.trailer
+    has_checksum = db is not None and db.known_checked is not None and db.known_checked.trailer
     matches_member = any(comparison.agreed for comparison in member_comparisons(snapshot, survey, cluster))
-    scans = [member.leftovers for member in survey.members if member.leftovers]
+    scans = [member.known_around for member in survey.members if member.known_around]
     nearby = [f"{item.path}/" for scan in scans for items in (scan.files, scan.folders, scan.runs) for item in items]
     is_nearby = snapshot.found and f"{snapshot.path}/".startswith(tuple(nearby))
     return survey.verified and not has_checksum and not is_nearby and not matches_member

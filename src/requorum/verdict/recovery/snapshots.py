@@ -210,7 +210,7 @@ def _usable_db(
             )
         )
         return None
-    complete = db.status is not None and not db.status.gaps
+    complete = db.known_checked is not None and not db.known_checked.gaps
     if complete and {fault.kind for fault in db.faults} == {"trailer"}:
         findings.append(Finding(code="snapshot-bad-checksum", level="danger", subject=snapshot.path, text=BAD_CHECKSUM))
     elif not db.sound:

@@ -61,7 +61,7 @@ class _Proposal:
     @property
     def with_wals(self) -> list[MemberEvidence]:
         """The counted members that have a WAL, including those that cannot start."""
-        return [member for member in self.cluster.counted if member.wal]
+        return [member for member in self.cluster.counted if member.known_log]
 
     @property
     def newest(self) -> MemberEvidence:
@@ -225,7 +225,7 @@ def _check_commits_kept(proposal: _Proposal) -> NoStart | None:
     """Require that the start keeps every entry that a WAL or a trusted db shows to be committed."""
     cluster = proposal.cluster
     _, end = proposal.last_kept
-    commits = [member.wal.commit for member in cluster.counted if member.wal]
+    commits = [member.known_log.commit for member in cluster.counted if member.known_log]
     commits += [known_commit(member) for member in cluster.counted if member.name not in cluster.diverged]
     commits += [trusted_db_index(member, cluster) for member in cluster.counted]
     if max(commits) <= end:
@@ -272,8 +272,8 @@ def _pending_voter_sets(startable: Sequence[MemberEvidence], cluster: ClusterVie
     return [
         voter_set
         for member in startable
-        if member.wal
-        for voter_set in member.wal.voter_sets
+        if member.known_log
+        for voter_set in member.known_log.voter_sets
         if voter_set.index > last.index
     ]
 
@@ -308,14 +308,14 @@ def _considers_itself_learner(member: MemberEvidence) -> bool:
 
     Such a member will not start an election.
     """
-    if member.wal is None:
+    if member.known_log is None:
         return False
-    committed = [voter_set for voter_set in member.wal.voter_sets if voter_set.index <= member.wal.commit]
+    committed = [voter_set for voter_set in member.known_log.voter_sets if voter_set.index <= member.known_log.commit]
     return bool(committed) and member_id(member) in committed[-1].learners
 
 
 def _last_entry(member: MemberEvidence) -> tuple[int, int]:
-    return member.wal.last if member.wal else (0, 0)
+    return member.known_log.last if member.known_log else (0, 0)
 
 
 def _rank_voters(startable: list[MemberEvidence], cluster: ClusterView) -> list[MemberEvidence]:
@@ -360,7 +360,7 @@ def _first_to_start(startable: list[MemberEvidence], cluster: ClusterView) -> li
 
 def _sets_in_effect(group: Sequence[MemberEvidence], cluster: ClusterView) -> list[VoterSet]:
     """Return the voter sets that ``group`` may elect a leader with. A candidate first applies its committed changes."""
-    commit = min(member.wal.commit if member.wal else 0 for member in group)
+    commit = min(member.known_log.commit if member.known_log else 0 for member in group)
     earlier = [old for old, new in itertools.pairwise(cluster.voter_sets) if new.index > commit]
     return [*earlier, cluster.voter_sets[-1]]
 
@@ -372,9 +372,13 @@ def _check_election(proposal: _Proposal) -> NoStart | None:
         return None  # a minimal majority needs every vote, including that of the most up-to-date member
     first = _first_to_start(proposal.startable, cluster)
     head = max(first, key=_last_entry)
-    assert head.wal
-    last_write = max((entries.last for entries in head.wal.possible_writes), default=head.wal.classified_above)
-    term = next((run.term for run in head.wal.runs if run.first <= last_write <= run.last), head.wal.last_term)
+    assert head.known_log
+    last_write = max(
+        (entries.last for entries in head.known_log.possible_writes), default=head.known_log.classified_above
+    )
+    term = next(
+        (run.term for run in head.known_log.runs if run.first <= last_write <= run.last), head.known_log.last_term
+    )
     behind = [member for member in first if _last_entry(member) < (term, last_write)]
     for voter_set in _sets_in_effect(first, cluster):
         names = [member.name for member in behind if member_id(member) in voter_set.voters]
@@ -395,7 +399,9 @@ def _min_revision(first: list[MemberEvidence], cluster: ClusterView) -> int:
     lowest = sorted(_last_entry(member) for member in first)[majority(len(cluster.voters)) - 1]
     electable = [member for member in first if _last_entry(member) >= lowest]
     db_revisions = [member.readable_db.revision for member in electable if member.readable_db]
-    exact_revisions = [member.replay.revision for member in electable if member.replay and not member.replay.doubts]
+    exact_revisions = [
+        member.known_tail.revision for member in electable if member.known_tail and not member.known_tail.doubts
+    ]
     return min(exact_revisions) if len(exact_revisions) == len(electable) else min(db_revisions)
 
 
@@ -407,8 +413,10 @@ def start_blocker(member: MemberEvidence, cluster: ClusterView) -> StartBlocker 
         return Reason(
             "member-removed", "a WAL entry removes this member from the cluster, so etcd would exit after starting"
         )
-    if member.wal and member.wal.voter_sets:
-        committed = [voter_set for voter_set in member.wal.voter_sets if voter_set.index <= member.wal.commit]
+    if member.known_log and member.known_log.voter_sets:
+        committed = [
+            voter_set for voter_set in member.known_log.voter_sets if voter_set.index <= member.known_log.commit
+        ]
         if committed and member_id(member) not in (*committed[-1].voters, *committed[-1].learners):
             return Reason(
                 "member-removed",
@@ -432,8 +440,8 @@ def disk_start_blocker_text(member: MemberEvidence) -> str:
 def disk_start_blocker(member: MemberEvidence) -> StartBlocker | None:
     """Return why the member's own files prevent it from starting, or None if they do not."""
     deployed = member.known_deployment is not None  # a copied data dir may be on read-only media
-    if deployed and member.layout and member.layout.read_only:
-        return Reason("read-only", member.layout.obstacle or "the file system is read-only")
+    if deployed and member.known_place and member.known_place.read_only:
+        return Reason("read-only", member.known_place.obstacle or "the file system is read-only")
     if isinstance(member.log, Unknown):
         return Reason("wal-unreadable", f"the WAL cannot be read: {member.log.unknown}")
     if isinstance(member.db, Unknown):
@@ -453,12 +461,12 @@ def disk_start_blocker(member: MemberEvidence) -> StartBlocker | None:
             "when an old copy of a disk is restored; etcd panics with 'tocommit is out of range'",
         )
     lag = member.db.consistent_index - member.db.applied_index
-    misaligned = member.db.alignment is not None and member.db.alignment.kind in ("moved", "unclear", "refuted")
-    if member.db.alignment and misaligned and not 0 < lag <= MAX_INDEX_DRIFT:
+    misaligned = member.db.known_footing is not None and member.db.known_footing.kind in ("moved", "unclear", "refuted")
+    if member.db.known_footing and misaligned and not 0 < lag <= MAX_INDEX_DRIFT:
         return Reason(
             "index-mismatch",
             f"the db's consistent index ({member.db.consistent_index}) does not match its data: "
-            f"{member.db.alignment.why}",
+            f"{member.db.known_footing.why}",
         )
     if member.db.applied_index != member.db.consistent_index:
         return Reason(

@@ -183,7 +183,7 @@ def question(survey: Survey, known: Sequence[Finding], sources: Sequence[Source]
             if not sources[0].loss.kept_until:
                 return "; ".join([describe(backup), *([db.unknown] if isinstance(db, Unknown) else unread(survey))])
         elif not isinstance(db, Unknown):
-            has_writes = any(member.wal and not member.wal.blank for member in survey.members)
+            has_writes = any(member.known_log and not member.known_log.blank for member in survey.members)
             new_writes = (backup.wiped or backup.undecided) and has_writes
             if new_writes or not _continues_disks(backup, known):
                 return describe(backup)

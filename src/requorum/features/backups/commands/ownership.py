@@ -66,12 +66,12 @@ def owner_in(access: ClusterAccess, survey: Survey) -> Owner:
         identity=identity.of_members(survey.members, survey.members),
         revision=None,
         has_data=identity.has_data(survey.members),
-        restored=any(member.wal and member.wal.restored_at for member in survey.members),
+        restored=any(member.known_log and member.known_log.restored_at for member in survey.members),
     )
     for member in filter(is_serving_voter, survey.members):
-        if member.binaries and member.known_config:
+        if member.known_tools and member.known_config:
             client = Endpoint(
-                host=access.connections[member.host], binaries=member.binaries, config=member.known_config
+                host=access.connections[member.host], binaries=member.known_tools, config=member.known_config
             )
             with contextlib.suppress(RequorumError, OSError):
                 serving = members.query(client)

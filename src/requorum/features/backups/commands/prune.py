@@ -168,7 +168,7 @@ def _read_identity(access: ClusterAccess) -> tuple[set[int], set[str]]:
     for member in members if CHECK not in access.where.ignored_checks else ():
         if found := next(iter(missing_mounts(member)), hiding_mount(member)):  # the backups may be all that is left
             raise hidden_data.refusal(member.name, found, changed="nothing was deleted")
-    ids = {member.wal.cluster_id for member in members if member.wal} - {0}
+    ids = {member.known_log.cluster_id for member in members if member.known_log} - {0}
     urls = {url for member in members if (config := known(member.config)) for url in config.peer_urls}
     if not ids and not urls:
         raise Unreachable(

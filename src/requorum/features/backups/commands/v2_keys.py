@@ -45,11 +45,13 @@ def backup_reasons(access: ClusterAccess, source: Member) -> tuple[Sequence[Reas
 def findings(access: ClusterAccess, survey: Survey) -> Iterator[Finding]:
     """Yield a warning about the keys, unless the survey has searched for them. It cannot on hosts without Python."""
     for member in survey.members:
-        if member.leftovers and (member.leftovers.v2_keys or (member.wal and member.status)):
+        if member.known_around and (member.known_around.v2_keys or (member.known_log and member.known_live)):
             return
     for member in survey.members:
-        if member.status and member.known_config:
-            if text := _describe(access, access.connections[member.host], member.known_config, member.status.version):
+        if member.known_live and member.known_config:
+            if text := _describe(
+                access, access.connections[member.host], member.known_config, member.known_live.version
+            ):
                 yield Finding(code="v2-keys", level="warning", subject="cluster", text=text, name=_NAME)
             return  # every member has the same keys
 

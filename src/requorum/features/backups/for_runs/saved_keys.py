@@ -172,7 +172,7 @@ def _not_compared(reasons: Mapping[str, str]) -> tuple[Reason, ...]:
 def _may_be_serving(host: _Host) -> bool:
     """Return whether etcd runs, but cannot be asked. Without its certificates, nothing shows whether it has a leader."""
     process = host.member.known_process if host.member else None
-    return host.member is not None and process is not None and process.running and not host.member.status
+    return host.member is not None and process is not None and process.running and not host.member.known_live
 
 
 def _read_host(files: DataFiles, name: str, member: MemberEvidence | None) -> _Host | str:

@@ -185,9 +185,9 @@ class StoredBackups:
         index, request_id = max([(index, request_id), *((anchor.index, anchor.request_id) for anchor in anchors)])
         for member in disks.members if request_id else ():
             with contextlib.suppress(RequorumError, EtcdFileError, OSError):
-                if member.wal:
-                    reader = self._files.open(member.host, member.wal.wal_dir)
-                    entries = reader.call(read_entries, member.wal.wal_dir, index, index, 0)
+                if member.known_log:
+                    reader = self._files.open(member.host, member.known_log.wal_dir)
+                    entries = reader.call(read_entries, member.known_log.wal_dir, index, index, 0)
                     if request_id in map(first_start.request_id_of, entries):
                         return True
         return False
@@ -402,7 +402,7 @@ def _birth(disks: Disks) -> float:
     """Return the Unix time of the bootstrap or restore with which the WALs begin, or 0 if it is unknown."""
     starts = filter(None, (backup_order.parse_time(wal.first_start) for wal in disks.wals))
     times = [start.timestamp() + 1 for start in starts]
-    times += [member.leftovers.created for member in disks.members if member.leftovers and member.wal]
+    times += [member.known_around.created for member in disks.members if member.known_around and member.known_log]
     return min(filter(None, times), default=0.0)
 
 
@@ -416,5 +416,5 @@ def _was_rolled_back(backup: Backup, disks: Disks) -> bool:
 
 
 def _rolled_back_runs(disks: Disks) -> list[LeftoverRun]:
-    runs = [run for member in disks.members if member.leftovers for run in member.leftovers.runs]
+    runs = [run for member in disks.members if member.known_around for run in member.known_around.runs]
     return [run for run in runs if run.state in ("rolling back", "rolled back")]

@@ -227,7 +227,7 @@ def _find_alternatives(cluster: ClusterAccess, judged: SurveyAndVerdict, given: 
     """Return draft plans, best first. ``judged`` is a full survey that already reflects the ``given`` choices."""
     members = judged.survey.members
     off = (*given.powered_off, *(member.host for member in members if not member.reachable))
-    without = tuple(member.name for member in members if member.layout and member.layout.obstacle)
+    without = tuple(member.name for member in members if member.known_place and member.known_place.obstacle)
     try:
         judged = assess(mark_read_only(without_powered_off(cluster, judged.survey, off), without))
         declared = expand_powered_off(cluster, judged.survey, off)

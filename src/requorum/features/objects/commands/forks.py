@@ -152,7 +152,7 @@ def _is_read_by_name(data: _Data) -> bool:
     """Return whether the data is a member's current files. Those of a serving member have changed since the survey."""
     if data.source is None:
         return True
-    status = data.member.status if data.member else None
+    status = data.member.known_live if data.member else None
     return status is not None and bool(status.leader) and bool(data.source.db) and not data.source.salvage
 
 
@@ -177,7 +177,13 @@ def _continues(head: _Data, data: _Data, survey: Survey) -> bool:
     is_prefix = point is not None and point.exact
     if is_prefix and head.revision == data.revision:
         return True
-    if head.member and data.member and head.member is not data.member and head.member.wal and data.member.wal:
+    if (
+        head.member
+        and data.member
+        and head.member is not data.member
+        and head.member.known_log
+        and data.member.known_log
+    ):
         # A member that was restored or wiped is a side even if it has written nothing since, so that its lack shows.
         return _are_one_timeline(head.member, data.member, survey)
     if is_prefix:
@@ -192,7 +198,7 @@ def _continues(head: _Data, data: _Data, survey: Survey) -> bool:
 
 def _are_one_timeline(first: MemberEvidence, second: MemberEvidence, survey: Survey) -> bool:
     """Return whether the WALs of two members are known to belong to one cluster, and show no fork."""
-    if not (first.wal and second.wal) or first.wal.cluster_id != second.wal.cluster_id:
+    if not (first.known_log and second.known_log) or first.known_log.cluster_id != second.known_log.cluster_id:
         return False
     return any(timelines.is_on_timeline(*pair, survey.forks) for pair in ((first, second), (second, first)))
 

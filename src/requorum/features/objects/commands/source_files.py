@@ -35,7 +35,7 @@ def files_of_source(source: Source, survey: Survey, fetcher: DataFiles) -> Files
         db = Path(fetcher.salvaged(source.salvage.sha256))
     elif source.db:
         db = reading.files_of_backup(fetcher, fetcher.host(source.host), source.db).db
-    own = members[source.member].wal if source.kind == model.OWN_LOG else None
+    own = members[source.member].known_log if source.kind == model.OWN_LOG else None
     committed = 0
     if own and own.last_index == source.to_index:  # the whole WAL also shows the compacted past
         wal_dir, committed = (

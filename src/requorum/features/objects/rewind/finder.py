@@ -78,7 +78,9 @@ class Finder:
         self.obstacles: list[str] = []
         self.unproven = ""  # a db that has the revision, but is not known to be on the cluster's timeline
         self._serving = {
-            member.name: member.status.revision for member in survey.members if member.status and member.status.leader
+            member.name: member.known_live.revision
+            for member in survey.members
+            if member.known_live and member.known_live.leader
         }
 
     @cached_property
@@ -86,7 +88,7 @@ class Finder:
         """The members' trusted dbs on the cluster's timeline, newest first."""
         timeline, best = self._timeline_of(self.survey.members), self._verdict.source
         names = {disk.name for disk in timeline.disks} if timeline else set()
-        names |= {member.name for member in self.survey.members if not member.wal}
+        names |= {member.name for member in self.survey.members if not member.known_log}
         names &= {source.member for source in self._verdict.sources if source.loss.known or source is best}
         usable = set(self._serving) or names.intersection(self._trusted)
         bases = [base for base in list_bases(self.survey.members) if base.name in usable and base.db.sound]
@@ -245,7 +247,7 @@ class Finder:
 
     def _users_in(self, db: DbEvidence) -> Users:
         """Return whether a member's db has the current users. After a crash, it can lack the latest changes."""
-        wals = [member.wal for member in self.survey.members if member.wal and not self._serving]
+        wals = [member.known_log for member in self.survey.members if member.known_log and not self._serving]
         # The survey does not track changes of permissions, so with authentication any entry may be one.
         changes = [wal.last_index if db.auth_enabled else wal.users_changed_at for wal in wals]
         return "db" if max(changes, default=0) > db.applied_index else "current"
@@ -263,17 +265,21 @@ class Finder:
     def _with_whole_wal(self, member: MemberEvidence) -> MemberEvidence:
         host = self.files.host(member.host)
         with contextlib.suppress(RequorumError, OSError):
-            if member.wal and not host.has_python:
+            if member.known_log and not host.has_python:
                 self.obstacles.append(f"{member.host} needs python3 to plan a replay of its WAL")
-                return replace(member, log=replace(member.wal, runs=())) if self._serving else member
-            if member.wal and member.known_process and member.known_process.running:
+                return replace(member, log=replace(member.known_log, runs=())) if self._serving else member
+            if member.known_log and member.known_process and member.known_process.running:
                 wal = known(host.call(base_reader.read_live_wal, member.data_dir, member.wal_dir))
                 return replace(member, log=wal or member.log)
         return member
 
     def _timeline_of(self, members: Sequence[MemberEvidence]) -> Timeline | None:
         if self._serving:
-            members = [member for member in members if member.name in self._serving and member.wal and member.wal.runs]
+            members = [
+                member
+                for member in members
+                if member.name in self._serving and member.known_log and member.known_log.runs
+            ]
         timelines = list_timelines(members, self.survey.forks, self.survey.wal_copies)
         timelines = [timeline for timeline in timelines if isinstance(timeline.head, MemberEvidence)]
         if len(timelines) == 1:

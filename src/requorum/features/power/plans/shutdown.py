@@ -30,7 +30,7 @@ SNAPSHOTS_KEPT = 3
 
 def is_manageable(member: MemberEvidence) -> bool:
     """Return whether the survey found the configuration, deployment and paths needed to stop and start the member."""
-    return all((member.known_config, member.known_deployment, member.layout))
+    return all((member.known_config, member.known_deployment, member.known_place))
 
 
 def find_risks(survey: Survey, verdict: Verdict, powered_off: Collection[str]) -> Iterator[Reason]:
@@ -143,7 +143,7 @@ def sequence_plans(plans: Sequence[Plan], skipped: Sequence[str]) -> list[Plan]:
 def has_snapshot_space(member: MemberEvidence) -> bool:
     """Return whether the member's disk has space for a snapshot plus ``SPARE_BYTES``. Return True if that is unknown."""
     db_size = member.readable_db.total_size if member.readable_db else 0
-    return member.layout is None or member.layout.free >= db_size + SPARE_BYTES
+    return member.known_place is None or member.known_place.free >= db_size + SPARE_BYTES
 
 
 def expiry_warnings(certificates: Mapping[str, Sequence[Certificate]], before: float) -> Iterator[Reason]:
@@ -177,14 +177,14 @@ def pending_changes(survey: Survey) -> Iterator[Reason]:
     A shutdown would interrupt such a change, or the restart would put it into effect.
     """
     for member in survey.members:
-        if member.status and member.status.next_at:
+        if member.known_live and member.known_live.next_at:
             yield Reason(
                 code="config-changed",
                 subject=member.name,
                 text=f"{member.name}'s configuration has changed since it started; after a restart its endpoint "
-                f"will be {member.status.next_at}",
+                f"will be {member.known_live.next_at}",
             )
-    statuses = [member.status for member in survey.members if member.status]
+    statuses = [member.known_live for member in survey.members if member.known_live]
     peers = {peer for status in statuses for peer in status.members}
     if joining := sorted({peer.name or f"{peer.id:x}" for peer in peers if peer.learner or not peer.name}):
         yield Reason(
@@ -248,7 +248,7 @@ def base_plan(
 
 
 def _is_learner(member: MemberEvidence) -> bool:
-    wal = member.wal
+    wal = member.known_log
     return wal is not None and any(wal.member_id in last.learners for last in wal.voter_sets[-1:])
 
 
@@ -315,9 +315,9 @@ def _open_record(survey: Survey) -> ShutdownRecord | None:
     if (record := shutdown_record.active_record(survey.members)) is None:
         return None
     ids = {
-        member.name: member.status.member_id
+        member.name: member.known_live.member_id
         for member in survey.members
-        if member.status and member.status.leader and not shutdown_record.describe_mismatch(member, record)
+        if member.known_live and member.known_live.leader and not shutdown_record.describe_mismatch(member, record)
     }
     return replace(record, disks=tuple(disk for disk in record.disks if ids.get(disk.member) in (None, disk.member_id)))
 

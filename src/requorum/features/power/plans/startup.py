@@ -166,12 +166,12 @@ def _join_blocker(survey: Survey, member: MemberEvidence) -> str:
             else f"the member is fenced by run {fence_owner}"
         )
     listed = {
-        (other.status.cluster_id, peer.id, peer.name)
+        (other.known_live.cluster_id, peer.id, peer.name)
         for other in survey.members
-        if other.status and other.status.leader
-        for peer in other.status.members
+        if other.known_live and other.known_live.leader
+        for peer in other.known_live.members
     }
-    wal = member.wal
+    wal = member.known_log
     if listed and wal is not None and (wal.cluster_id, wal.member_id, member.name) not in listed:
         return "the cluster ID or member ID in the member's WAL does not match what the live cluster reports"
     # An earlier startup that skipped this member closed the shutdown record, but the disk must still match it.
@@ -267,7 +267,7 @@ def startup_plan(
     )
     plan = shutdown.base_plan(survey, verdict, roles, run, bin_dir, stopped_units)
     skipped_hosts = {member.host for member in survey.members if member.name in skipped}
-    wal_ends = {member.wal.last for member in survey.members if member.wal}
+    wal_ends = {member.known_log.last for member in survey.members if member.known_log}
     plan = with_warnings(
         replace(
             plan,

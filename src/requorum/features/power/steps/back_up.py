@@ -56,7 +56,7 @@ def _save_and_distribute(context: Context) -> Outcome:
     result = Outcome(
         done=tuple(f"{member.host}:{copy}" for member, copy in copies),
     )
-    if db.status:
+    if db.known_checked:
         return result
     text = f"the snapshot on {owner.host} was not fully verified"
     return add_warnings(result, Reason(code="snapshot-not-verified", subject=owner.host, text=text))

@@ -100,7 +100,7 @@ def data_is_misplaced(now: Situation) -> Action | None:
 
 def _stop_once_saved(survey: Survey) -> str:
     """Return how to go on after the open files of etcd are saved. No command stops it while that would lose them."""
-    holders = [member for member in survey.members if member.leftovers and member.leftovers.held]
+    holders = [member for member in survey.members if member.known_around and member.known_around.held]
     stops = [member_commands.stop(survey, member) for member in holders if leftovers.is_rescued(member)]
     if len(stops) < len(holders) or not all(stops):
         return "follow the instructions above first, and only then stop etcd"

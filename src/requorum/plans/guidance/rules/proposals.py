@@ -83,7 +83,7 @@ def fix_refusal(now: Situation, refusal: RequorumError, command: Suggestion) -> 
     fix = replace(fix_by_hand(now, problem=refusal.message, remedy=refusal.advice, command=command), refusal=refusal)
     if refusal.code != "layout-obstacle" or gates.members_with_leader(now.survey):
         return fix
-    blocked = {member.name for member in now.survey.members if member.layout and member.layout.obstacle}
+    blocked = {member.name for member in now.survey.members if member.known_place and member.known_place.obstacle}
     return replace(fix, ways=way_without(now, blocked))
 
 

@@ -200,4 +200,4 @@ def _absent_hosts(survey: Survey) -> list[str]:
 
 
 def _has_leader(member: MemberEvidence) -> bool:
-    return member.status is not None and bool(member.status.leader)
+    return member.known_live is not None and bool(member.known_live.leader)

@@ -105,7 +105,7 @@ def live_data_is_in_doubt(now: Situation) -> Action | None:
 
 def _unlisted_quorum(now: Situation) -> Action | None:
     """Have the hosts listed without which a member could not have its leader. They serve, and a fence would miss them."""
-    serving = [member.status for member in now.survey.members if member.status and member.status.leader]
+    serving = [member.known_live for member in now.survey.members if member.known_live and member.known_live.leader]
     for status in serving:
         voters = [peer for peer in status.members if not peer.learner]
         seen = {other.member_id for other in serving if other.cluster_id == status.cluster_id}

@@ -102,7 +102,7 @@ def better_data_was_not_read(now: Situation) -> Action | None:
         command = survey_again(now, "repair", "after every backup can be opened")
         return fix_unread(now, f"a backup was not opened: {'; '.join(backups)}", command)
     for member in survey.members:
-        unusable = is_inaccessible(survey, member) or (member.layout and member.layout.obstacle)
+        unusable = is_inaccessible(survey, member) or (member.known_place and member.known_place.obstacle)
         if unusable and member.name not in now.choices.without:
             command = survey_again(now, "repair", "after every member's disk is mounted and usable")
             if refusal := recovery_refusal(now):

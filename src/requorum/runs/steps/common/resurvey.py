@@ -455,8 +455,11 @@ def mark_read_only(survey: Survey, names: Sequence[str]) -> Survey:
     return replace(
         survey,
         members=tuple(
-            replace(member, place=replace(member.layout, read_only=True, obstacle=member.layout.obstacle or reason))
-            if member.name in names and member.layout
+            replace(
+                member,
+                place=replace(member.known_place, read_only=True, obstacle=member.known_place.obstacle or reason),
+            )
+            if member.name in names and member.known_place
             else member
             for member in survey.members
         ),
@@ -465,10 +468,10 @@ def mark_read_only(survey: Survey, names: Sequence[str]) -> Survey:
 
 def _without_own_files(member: MemberEvidence, run: str) -> MemberEvidence:
     """Return a member's evidence without the current run's own files, so that they are not reported as leftovers."""
-    if member.leftovers is None:
+    if member.known_around is None:
         return member
-    runs = tuple(other for other in member.leftovers.runs if other.run != run)
-    return replace(member, around=replace(member.leftovers, runs=runs))
+    runs = tuple(other for other in member.known_around.runs if other.run != run)
+    return replace(member, around=replace(member.known_around, runs=runs))
 
 
 def describe_plan_change(agreed: Plan, current: Plan) -> str:

@@ -152,7 +152,7 @@ def is_verified_snapshot(context: Context, agreed: Restore) -> bool:
     if source.db_origin == "stored-backup":
         mirrors.source_reader(context)  # its error names the missing key or store
     db = BackupReader(files=context.files, in_full=True).read_one(Location(source.host, source.db)).sound_db
-    return db is not None and db.status is not None and db.status.hash == agreed.hash
+    return db is not None and db.known_checked is not None and db.known_checked.hash == agreed.hash
 
 
 def require_same_snapshot(context: Context) -> None:
