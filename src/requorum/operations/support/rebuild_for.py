@@ -6,7 +6,6 @@ from dataclasses import dataclass, replace
 from pathlib import Path
 
 from requorum.base.errors import Refused, UsageError
-from requorum.base.messages.reasons import Reason
 from requorum.deployments.distributions import detect
 from requorum.deployments.distributions.restores import RESTORES
 from requorum.deployments.distributions.values import DEFAULT_ROOTS, TITLES, Inputs, Output
@@ -97,8 +96,3 @@ def write(
         bump=bumped.revision - built.revision,
         steps=restore.steps(output),
     )
-
-
-def warnings(restore: DistributionRestore | None, binaries: Binaries) -> tuple[Reason, ...]:
-    """Return no warnings, because every snapshot gets its bump. This function remains for callers of the Python API."""
-    return ()

@@ -20,10 +20,8 @@ from requorum.plans import gates
 from requorum.plans.guidance import member_commands
 from requorum.plans.guidance.actions import ENTER, Action, Ask, Done, Fix, Run, Situation
 from requorum.plans.guidance.rules import blockers, missing, proposals, returning, serving, stopped
-from requorum.survey.evidence.model import Survey
 from requorum.verdict.checks import hidden_data
 from requorum.verdict.codes import FindingCode
-from requorum.verdict.model import Verdict
 
 VERDICT_REFUSALS: tuple[ErrorCode, ...] = (
     "backup-not-unpacked",
@@ -94,12 +92,6 @@ def for_member(now: Situation, member: str) -> Suggestion:
         return member_commands.replacement(member)
     command = next_action(now).command
     return command if command.args[:1] == ("recover",) and not command.needs else proposals.survey_again(now)
-
-
-def on_hosts(survey: Survey, verdict: Verdict, where: Sequence[str] = ()) -> str:
-    """Return the next action's command as a shell line with the options ``where``, for callers of earlier releases."""
-    command = next_action(Situation(survey=survey, verdict=verdict)).command
-    return (command if command.host else command.with_options(*where)).line
 
 
 _RULES: tuple[Callable[[Situation], Action | None], ...] = (

@@ -66,13 +66,6 @@ def observe_now(cluster: str, source: Member) -> Live:
     return observe(describe.draft(cluster, source, describe.list_peers(source), (), ()), source)
 
 
-def require_own(
-    store: Store, ours: Manifest, source: Member, *, running: bool = True, new_cluster: bool = False
-) -> str:
-    """Return the ``reset_time`` for a new backup. This is the released form of :func:`admit`."""
-    return admit(store, observe(ours, source, running=running), None, new_cluster=new_cluster).reset_time
-
-
 def admit(
     store: Store,
     live: Live,

@@ -62,12 +62,6 @@ def collect(access: ClusterAccess, *, include_secrets: bool = False) -> HostFile
     )
 
 
-def find_member(connection: Connection, host: Host) -> tuple[Deployment, MemberConfig] | None:
-    """Return the deployment and configuration of a host's member, or None, for callers of earlier releases."""
-    member = locating.locate(connection, host)
-    return (member.deployment, member.config) if member and member.deployment else None
-
-
 class _Reader:
     def __init__(self, host: Host, connection: Connection) -> None:
         self.host, self._connection = host, connection

@@ -74,11 +74,6 @@ def other_clusters(world: ClusterAccess, survey: Survey, seconds: float) -> dict
     }
 
 
-def check_workers_as_text(at: HostSelection, wanted: PowerSettings, back_by: datetime.date | None) -> list[str]:
-    """Return the reasons not to shut down the workers (see :func:`check_workers`) as plain strings."""
-    return [reason.text for reason in check_workers(at, wanted, back_by)]
-
-
 def check_workers(at: HostSelection, wanted: PowerSettings, back_by: datetime.date | None) -> list[Reason]:
     """Return the reasons not to shut down the workers: unreachable hosts, and certificates that expire by ``back_by``.
 
@@ -105,14 +100,6 @@ def check_workers(at: HostSelection, wanted: PowerSettings, back_by: datetime.da
 
 def _end_of_day(day: datetime.date) -> float:
     return datetime.datetime.combine(day, datetime.time.max, datetime.UTC).timestamp()
-
-
-def check_cluster_as_text(
-    world: ClusterAccess, survey: Survey, wanted: PowerSettings, back_by: datetime.date | None
-) -> tuple[list[str], list[str], bool]:
-    """Return the result of :func:`check_cluster` as text."""
-    objections, warnings, kubernetes = check_cluster(world, survey, wanted, back_by)
-    return [reason.text for reason in objections], [reason.text for reason in warnings], kubernetes
 
 
 def check_cluster(
