@@ -15,7 +15,6 @@ from requorum.base import errors
 from requorum.features.backups.reports.backup_archive import BackupArchive
 from requorum.features.backups.reports.backup_change import BackupChange, BackupGet, BackupProbe
 from requorum.features.backups.reports.backup_list import BackupList, BackupShow
-from requorum.features.backups.reports.backup_prune import BackupPrune
 from requorum.features.backups.reports.backup_schedule import BackupSchedule
 from requorum.features.backups.reports.backup_setup import BackupSetup
 from requorum.features.backups.reports.backup_verify import BackupVerify
@@ -28,6 +27,7 @@ from requorum.operations.health.check import Check
 from requorum.plans.model import Plan
 from requorum.reports import power, runs
 from requorum.reports.backup_create import BackupCreate
+from requorum.reports.backup_prune import BackupPrune
 from requorum.reports.hooks import Hooks
 from requorum.reports.ready import Ready
 from requorum.reports.rebuild import Rebuild

@@ -11,11 +11,11 @@ from requorum.base.shell import shellwords
 from requorum.deployments import surroundings
 from requorum.deployments.run_names import held_by
 from requorum.deployments.values import MANUAL_FENCE_PREFIX
-from requorum.features.objects.commands import kept
 from requorum.hosts.parallel import parallel_map
 from requorum.hosts.system import cleanup
 from requorum.operations import survey as surveys
 from requorum.operations.hosts import ClusterAccess
+from requorum.operations.support import kept
 from requorum.operations.support.blockers import Blockers, run_age
 from requorum.reports.runs import IncompleteHost
 from requorum.reports.status import Item, ItemKind, Status

@@ -5,8 +5,8 @@ from typing import Literal
 
 from requorum.base.messages.error_codes import ErrorCode
 from requorum.base.messages.reasons import Reason
-from requorum.features.backups.reports.backup_prune import PrunedStore
 from requorum.reports.backup_manifest import Manifest, Verification
+from requorum.reports.backup_prune import PrunedStore
 
 __all__ = ["BackupCreate", "BackupFailure", "BackupUpload"]
 

@@ -14,8 +14,8 @@ from requorum.cli.backup import options as backup_options
 from requorum.cli.options import F
 
 if TYPE_CHECKING:
-    from requorum.features.backups.reports.backup_prune import BackupPrune, PrunedStore
     from requorum.operations.hosts import HostSelection
+    from requorum.reports.backup_prune import BackupPrune, PrunedStore
 
 
 def _count(rule: str, text: str) -> Callable[[F], F]:

@@ -16,7 +16,6 @@ from requorum.base.messages.suggestion import suggest
 from requorum.base.shell.shellwords import quote, repeated
 from requorum.features.backups.for_runs import other_hosts
 from requorum.features.backups.selection import LATEST
-from requorum.features.objects.commands import kept
 from requorum.features.objects.rewind import backups
 from requorum.features.objects.rewind.finder import FIRST_WRITE, Finder, out_of_reach
 from requorum.features.restore import restore_backup
@@ -28,6 +27,7 @@ from requorum.operations import plan as plans
 from requorum.operations import survey as surveys
 from requorum.operations.hosts import ClusterAccess
 from requorum.operations.operator import Operator
+from requorum.operations.support import kept
 from requorum.plans import key_files, leased_keys, purposes
 from requorum.plans import restore as procedure
 from requorum.plans.model import Plan, Purpose

@@ -19,7 +19,7 @@ from requorum.etcd.mvcc import dbfile
 from requorum.etcd.replay.past import versions
 from requorum.features.backups.timelines.points import Mark
 from requorum.features.objects.catalog import Catalog
-from requorum.features.objects.commands import cluster_sources, dating, kept, stored_sources
+from requorum.features.objects.commands import cluster_sources, dating, stored_sources
 from requorum.features.objects.commands.stored_sources import NEWEST, Reach
 from requorum.features.objects.history import reading
 from requorum.features.objects.history.archive.entries import Entries
@@ -29,6 +29,7 @@ from requorum.features.objects.times import Clock
 from requorum.hosts.connection import Connection
 from requorum.hosts.location import Location
 from requorum.operations.hosts import HostSelection
+from requorum.operations.support import kept
 from requorum.operations.support.inputs import NamedInputs, exists, is_remote
 from requorum.operations.support.inputs import reading as input_errors
 from requorum.survey.datafiles.files import DataFiles
