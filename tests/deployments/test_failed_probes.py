@@ -8,11 +8,11 @@ import pytest
 from requorum.base.errors import RequorumError, Unreachable
 from requorum.deployments.container import restarts
 from requorum.deployments.controlplane import pods
-from requorum.features.power.plans import shutdown
 from requorum.hosts import machine
 from requorum.hosts.system import commands, processes
 from requorum.runs.support import live_guard
 from requorum.survey.member import tls
+from requorum.verdict.checks.certificates import expiry_warnings
 
 
 def failing(error):
@@ -31,7 +31,7 @@ def test_failed_time_service_probe_is_reported():
 
 
 def test_unread_certificates_cause_an_expiry_warning():
-    (reason,) = shutdown.expiry_warnings({"node1": tls.kubernetes_certificates(STUCK)}, 0)
+    (reason,) = expiry_warnings({"node1": tls.kubernetes_certificates(STUCK)}, 0)
     assert "did not end in time" in reason.text
 
 

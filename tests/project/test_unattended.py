@@ -8,8 +8,8 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from requorum.features.power import ups
 from requorum.hosts import machine
+from requorum.hosts.launchers import SEARCH_PATH
 from requorum.operations.support import cron
 
 ROOT = Path(__file__).parents[2]
@@ -59,5 +59,5 @@ def test_arbitrary_crontabs_do_not_crash(parts):
 
 def test_the_shipped_files_agree_with_the_code():
     hook, unit = ((ROOT / "contrib/ups" / name).read_text() for name in ("requorum-ups", "requorum-startup.service"))
-    assert all(f"PATH={ups.SEARCH_PATH}\n" in text for text in (hook, unit))
+    assert all(f"PATH={SEARCH_PATH}\n" in text for text in (hook, unit))
     assert " || ".join(machine.POWER_OFF) in " ".join(hook.split())

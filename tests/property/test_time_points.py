@@ -9,6 +9,7 @@ from types import SimpleNamespace
 import pytest
 
 from requorum.base.errors import UsageError
+from requorum.base.serialization.times import format_time
 from requorum.features.backups.archive import layout, shipments
 from requorum.features.backups.selection import Backup
 from requorum.features.backups.timelines import points
@@ -101,7 +102,7 @@ def catalog_of(rng, written, nodes, skew=0):
     """Return a history in which each entry renews a Lease or creates an object."""
     versions = {}
     for revision, time in enumerate(written[1:], 2):
-        stamp, name = times.format_time(time + skew), f"n{rng.randrange(nodes or 1)}"
+        stamp, name = format_time(time + skew), f"n{rng.randrange(nodes or 1)}"
         key, spec = f"/registry/leases/ns/{name}", {"holderIdentity": name, "renewTime": stamp}
         body = {"apiVersion": "coordination.k8s.io/v1", "kind": "Lease", "metadata": {"name": name}, "spec": spec}
         if not nodes or rng.random() < 0.3:

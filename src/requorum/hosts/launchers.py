@@ -27,3 +27,7 @@ def _find(host: Connection, command: str, search_path: str) -> Path | None:
     return host.call(
         commands.find_executable, name, [os.path.join("/", directory)] if directory else search_path.split(":")
     )
+
+
+SEARCH_PATH = f"{commands.PATH}:/opt/bin:/root/.local/bin:/root/bin"
+"""The PATH used by the UPS shutdown hook and by the systemd unit that starts the cluster at boot."""

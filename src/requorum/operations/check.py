@@ -9,10 +9,8 @@ from dataclasses import dataclass, replace
 from requorum.base.errors import RequorumError
 from requorum.base.messages.phrases import join_names
 from requorum.features.backups.commands import monitor, v2_keys
-from requorum.features.backups.freshness import BackupFreshness
 from requorum.features.backups.reading.stored import StoredBackups
 from requorum.features.power import ups
-from requorum.features.power.plans import shutdown
 from requorum.hosts import launchers
 from requorum.hosts.connection import LocalConnection
 from requorum.hosts.parallel import Task, parallel_map
@@ -30,6 +28,7 @@ from requorum.plans import authentication
 from requorum.plans.choices import Choices
 from requorum.plans.guidance.actions import Answers, Situation
 from requorum.plans.replace import is_serving_voter
+from requorum.reports.backup_freshness import BackupFreshness
 from requorum.reports.survey import SurveyAndVerdict
 from requorum.runs.verify import access
 from requorum.runs.verify.prove import DataMismatch, Proof, compare
@@ -38,6 +37,7 @@ from requorum.survey.evidence.model import Certificate, MemberEvidence, Survey, 
 from requorum.survey.evidence.stores import StoreEvidence
 from requorum.survey.member.endpoint import Denied, Endpoint
 from requorum.survey.snapshots.disks import Disks
+from requorum.verdict.checks.certificates import default_expiry_cutoff, expiry_warnings
 from requorum.verdict.explain import renewal
 from requorum.verdict.model import Finding, Level
 
@@ -291,7 +291,7 @@ def _kubernetes_certificates(cluster_access: ClusterAccess, survey: Survey) -> I
             else:
                 groups.setdefault((host, renewal.kubernetes_advice(certificate.path)), []).append(certificate)
     for (host, advice), group in groups.items():
-        for reason in shutdown.expiry_warnings({host: group}, shutdown.default_expiry_cutoff(time.time())):
+        for reason in expiry_warnings({host: group}, default_expiry_cutoff(time.time())):
             text = f"{reason.text} ({advice})"
             yield Finding(
                 code="certificate-expiring", level="warning", subject="cluster", text=text, name="certificates"

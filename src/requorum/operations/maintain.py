@@ -23,7 +23,6 @@ from requorum.deployments import kinds, probes
 from requorum.etcd import datadir, versions
 from requorum.etcd.faults import EtcdFileError
 from requorum.etcd.mvcc.usage import Usage
-from requorum.features.power.plans import shutdown
 from requorum.hosts.parallel import parallel_map
 from requorum.hosts.system import processes
 from requorum.hosts.timeouts import timeout_for_size
@@ -38,8 +37,10 @@ from requorum.reports.survey import SurveyAndVerdict
 from requorum.runs.state import lock, traces
 from requorum.runs.support import nospace
 from requorum.runs.support.context import member_directories
+from requorum.runs.support.disk_probe import SPARE_BYTES
 from requorum.runs.verify import alarms, prove
 from requorum.runs.verify.prove import Proof
+from requorum.survey.evidence.member_state import is_manageable
 from requorum.survey.evidence.model import Survey
 from requorum.survey.member import binaries, health
 from requorum.survey.member.endpoint import Endpoint
@@ -82,9 +83,7 @@ def maintain(
     check.require_root(world, survey)
     _refuse_if_corrupt(world, survey)
     members = [
-        recover.planned_member(member, "keep", "", survey, "", "")
-        for member in survey.members
-        if shutdown.is_manageable(member)
+        recover.planned_member(member, "keep", "", survey, "", "") for member in survey.members if is_manageable(member)
     ]
     looping = [
         member
@@ -314,7 +313,7 @@ def _require_free_space(members: Sequence[PlanMember], report: Maintenance) -> N
 
     etcd crashes if the disk fills up during defragmentation.
     """
-    needed = max(db.in_use for db in report.dbs) + shutdown.SPARE_BYTES
+    needed = max(db.in_use for db in report.dbs) + SPARE_BYTES
     for member in members:
         if member.place.free < needed:
             raise Refused(
@@ -392,7 +391,7 @@ def _save_snapshot(clients: Sequence[Endpoint], members: Sequence[PlanMember], r
     layouts = {member.name: member.place for member in members}
     size = max(db.size for db in report.dbs)
     for member in clients:
-        if (layout := layouts.get(member.name)) and layout.free > 2 * size + shutdown.SPARE_BYTES:
+        if (layout := layouts.get(member.name)) and layout.free > 2 * size + SPARE_BYTES:
             prove.etcdctl_text(member, "snapshot", "save", f"{layout.work}/{SNAPSHOT}", seconds=timeout_for_size(size))
             return f"{member.host.name}:{layout.work}/{SNAPSHOT}"
     return ""

@@ -66,3 +66,15 @@ def _services_to_fence(plan: Plan, name: str) -> dict[str, bool]:
 
 def _format_by_host(hosts: dict[str, list[str]]) -> list[str]:
     return [f"  on {', '.join(names)}: {services}" for services, names in hosts.items()]
+
+
+def services_stopped_by(plan: Plan) -> tuple[str, ...]:
+    """Return the static pods and units, other than etcd, that the plan stops, each as ``HOST: NAME``."""
+    return tuple(
+        f"{host.name}: {name}"
+        for host in plan.hosts
+        for name in (
+            *(pod.program for pod in host.pods),
+            *(service.unit for service in host.services if service.wanted),
+        )
+    )

@@ -10,7 +10,7 @@ from requorum.base.errors import Refused, UsageError
 from requorum.base.messages.hint import Hint
 from requorum.base.messages.reasons import Reason, with_warnings
 from requorum.base.messages.suggestion import suggest
-from requorum.base.shell.shellwords import quote
+from requorum.base.shell.shellwords import operand, quote
 from requorum.plans import gates, names, obstacles, rejoin
 from requorum.plans.model import Plan, PlanMember
 from requorum.plans.outlines import (
@@ -566,3 +566,16 @@ REMOVE: Outline = [
     if phase[2] not in (_new_member, _new_member_needing_binaries) and phase[1] not in ("add learner", "promote")
 ]
 """The phases that remove a member without adding a replacement."""
+
+
+def restart_warning(member: MemberEvidence, survey: Survey) -> str:
+    """Return a warning with advice if a running member would fail to restart, otherwise an empty string."""
+    if not (reason := restart_blocker(member)):
+        return ""
+    advice = f"run `requorum member replace {operand(member.name)}` to replace it"
+    if len(survey.members) < 3:  # a replacement needs a quorum of other members
+        advice = (
+            "run `requorum shutdown --force` to save a snapshot and stop the cluster, then `requorum recover` to "
+            "rebuild it"
+        )
+    return f"the member is running but would fail to restart ({reason}); {advice}"

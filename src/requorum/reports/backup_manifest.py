@@ -4,12 +4,12 @@ Neither record is encrypted, so neither may contain a secret. Both are untrusted
 store can edit them.
 """
 
-import datetime
 import re
 from dataclasses import dataclass, replace
 from typing import Any, Literal, TypeVar
 
 from requorum.base.serialization import decoding
+from requorum.base.serialization.times import timestamp
 from requorum.etcd.messages import BOOTSTRAP_TERM
 from requorum.survey.evidence.cluster_identity import ClusterIdentity, parse_id
 
@@ -193,19 +193,6 @@ def may_have_term(term: int, recorded: int) -> bool:
     serves in the bootstrap term. An earlier requorum copied that one from a restored 3.4 db, so it shows nothing.
     """
     return term <= recorded or recorded == BOOTSTRAP_TERM
-
-
-def timestamp(text: str) -> float:
-    """Convert the time in a record to a Unix time. Raises ValueError if it is invalid or has no time zone."""
-    moment = datetime.datetime.fromisoformat(text)
-    if moment.tzinfo is None or not 1900 < moment.year < 9999:
-        raise ValueError(f"invalid time {text!r}")
-    return moment.timestamp()
-
-
-def format_time(moment: float) -> str:
-    """Convert a Unix time to the format of the records."""
-    return f"{datetime.datetime.fromtimestamp(moment, datetime.UTC):%Y-%m-%dT%H:%M:%SZ}"
 
 
 def parse_manifest(raw: bytes, backup_id: str | None = None) -> Manifest:

@@ -4,9 +4,38 @@ from dataclasses import dataclass
 from typing import Literal
 
 from requorum.base.messages.reasons import Reason
-from requorum.features.backups.retention import PruneReason
 
 __all__ = ["BackupPrune", "PrunedBackup", "PrunedStore"]
+
+
+PruneReason = Literal[
+    "last",
+    "hourly",
+    "daily",
+    "weekly",
+    "monthly",
+    "yearly",
+    "within",
+    "oldest",
+    "pinned",
+    "held",
+    "last-verified",
+    "future",
+    "before-gap",
+    "before-reset",
+    "after-reset",
+    "more-keys",
+    "host-files",
+    "archive",
+    "unreadable",
+    "unsigned",
+    "other-cluster",
+    "incomplete",
+    "changed",
+    "expired",
+    "abandoned",
+]
+"""Why a backup is kept or, for the last two, deleted."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)

@@ -1,12 +1,11 @@
-"""What a recovery keeps, and how the data of its possible sources differs."""
+"""What a recovery keeps."""
 
 from dataclasses import dataclass
 from typing import Literal
 
-from requorum.base.messages.suggestion import Suggestion
-from requorum.features.objects.forks import Divergence
-
-__all__ = ["Fork", "ForkComparison", "Kept", "Side"]
+__all__ = [
+    "Kept",
+]
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -33,34 +32,3 @@ class Kept:
     def is_empty(self) -> bool:
         """Whether the data is known to have no key."""
         return self.keys == 0 and self.precision == "exact"
-
-
-@dataclass(frozen=True, slots=True, kw_only=True)
-class Side:
-    """The sources of one timeline.
-
-    ``number`` is that of the best one in the verdict's sources, counted from 1. It is 0 if the verdict lists none, as
-    for a member that runs as a cluster of its own.
-    """
-
-    number: int
-    members: tuple[str, ...]
-
-
-@dataclass(frozen=True, slots=True, kw_only=True)
-class ForkComparison:
-    """How two sides differ. ``command`` lists every difference. If a side cannot be read, ``problem`` says why."""
-
-    first: Side
-    second: Side
-    command: Suggestion
-    divergence: Divergence | None = None
-    problem: str = ""
-
-
-@dataclass(frozen=True, slots=True, kw_only=True)
-class Fork:
-    """The comparisons of the best-ranked side with each other side. ``omitted`` numbers the sources left unread."""
-
-    comparisons: tuple[ForkComparison, ...]
-    omitted: tuple[int, ...] = ()

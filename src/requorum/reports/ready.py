@@ -1,14 +1,16 @@
 """The report that ``requorum check --ready`` prints and saves in the state directory."""
 
 from dataclasses import dataclass
+from typing import Literal
 
-from requorum.features.backups.freshness import RestoreWork
 from requorum.inventory.inventory import Accepted
-from requorum.operations.health.check import State
+from requorum.reports.backup_freshness import RestoreWork
 from requorum.runs.manual_recovery import Section
 from requorum.verdict.model import Finding
 
 __all__ = ["Ready", "ReadyHost", "RestoreEstimate"]
+
+State = Literal["ok", "warning", "critical"]
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)

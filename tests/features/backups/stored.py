@@ -8,12 +8,13 @@ from pathlib import Path
 
 import msgspec
 
+from requorum.base.serialization.times import timestamp
 from requorum.features.backups import catalog
 from requorum.features.backups.stores.base import StoredObject
 from requorum.features.backups.stores.directory import DirectoryStore
 from requorum.features.backups.timelines.history import read_history
 from requorum.features.backups.timelines.listing import Listing
-from requorum.reports.backup_manifest import BackupFile, BackupMember, Manifest, Verification, timestamp
+from requorum.reports.backup_manifest import BackupFile, BackupMember, Manifest, Verification
 
 DAY = 86400
 NOW = time.time() // DAY * DAY - 600

@@ -7,9 +7,9 @@ import random
 
 import pytest
 
+from requorum.base.serialization.times import timestamp
 from requorum.features.backups import due, retention
 from requorum.inventory.backups import Retention
-from requorum.reports.backup_manifest import timestamp
 from tests.features.backups.stored import DAY, NOW, history_of, in_memory, manifest
 
 SEED = int(os.environ.get("REQUORUM_SEED", "0"))

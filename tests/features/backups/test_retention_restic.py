@@ -18,10 +18,11 @@ import pytest
 from cryptography.hazmat.primitives.ciphers import Cipher, algorithms, modes
 from cryptography.hazmat.primitives.poly1305 import Poly1305
 
+from requorum.base.serialization.times import format_time
 from requorum.features.backups import catalog, prune_plan
 from requorum.features.rehearsal import debian
 from requorum.inventory.backups import Retention
-from requorum.reports.backup_manifest import format_time
+from requorum.survey.evidence.backup_ids import id_time
 from tests.features.backups import stored
 from tests.features.backups.stored import DAY, NOW
 
@@ -83,7 +84,7 @@ def test_a_year_of_pruning(tmp_path, jumps):
             if rng.random() < 0.05 and not is_prune:
                 continue  # the store was down
             directory = stored.write(store, age - error, number + 10)
-            true_times[directory.name], dates[directory.name] = round(NOW - age * DAY), catalog.id_time(directory.name)
+            true_times[directory.name], dates[directory.name] = round(NOW - age * DAY), id_time(directory.name)
             if pin:
                 (directory / catalog.PIN).touch()
                 pinned.add(directory)

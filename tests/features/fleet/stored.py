@@ -2,12 +2,12 @@
 
 import time
 
+from requorum.base.serialization.times import format_time
 from requorum.features.fleet import results
 from requorum.features.fleet.engine import Progress, Scope, Task
 from requorum.features.fleet.local.engine import LocalEngine
 from requorum.features.fleet.model import Cluster, Fleet
 from requorum.operations.hosts import HostSelection
-from requorum.reports.backup_manifest import format_time
 
 EXIT_CODES = {
     "ok": 0,

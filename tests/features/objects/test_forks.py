@@ -10,10 +10,10 @@ from contextlib import closing
 
 import pytest
 
+from requorum.base.serialization.times import format_time
 from requorum.cli.render.contents import print_fork
 from requorum.cli.terminal.console import Screen, strip_styles
 from requorum.features.objects.commands.forks import find_fork
-from requorum.features.objects.times import format_time
 from requorum.features.rehearsal import cluster as members
 from requorum.features.rehearsal.gateway import Gateway, b64
 from requorum.operations import hosts, survey

@@ -9,8 +9,8 @@ from dataclasses import replace
 import pytest
 
 from lab.tools import python38
+from requorum.base.serialization.times import format_time
 from requorum.cli.render.contents import describe_kept
-from requorum.features.objects.times import format_time
 from requorum.features.rehearsal.gateway import Gateway, b64
 from requorum.hosts.rpc import codec, validation
 from requorum.operations import hosts, survey

@@ -6,6 +6,7 @@ from random import Random
 
 import pytest
 
+from requorum.base.serialization.times import format_time
 from requorum.base.user_input import times_and_names
 from requorum.features.objects import times
 from requorum.features.objects.catalog import Catalog
@@ -30,7 +31,7 @@ def run_cluster(site, skews, seconds=300):
     for now in range(START, START + seconds):
         for number, skew in enumerate(skews):
             if (now + 3 * number) % 10 == 0:
-                spec = {"holderIdentity": f"node{number}", "renewTime": times.format_time(now + skew)}
+                spec = {"holderIdentity": f"node{number}", "renewTime": format_time(now + skew)}
                 key = f"/registry/leases/kube-node-lease/node{number}"
                 put(site, key, "Lease", "coordination.k8s.io/v1", metadata={"name": f"node{number}"}, spec=spec)
                 written[len(written) + 2] = now
@@ -57,7 +58,7 @@ def test_every_period_is_true_despite_one_wrong_clock(sites, skews):
 @pytest.mark.slow
 def test_history_extract_and_restore_take_times(sites):
     site = sites()
-    written, asked = run_cluster(site, (0, 0, 0), 120), times.format_time(START + 60)
+    written, asked = run_cluster(site, (0, 0, 0), 120), format_time(START + 60)
     listed = site.json("history", "live", "--since", asked)["versions"]
     assert {revision for revision, truth in written.items() if truth > START + 60} <= {v["revision"] for v in listed}
     assert written[listed[0]["revision"]] > START + 35
@@ -73,12 +74,12 @@ def test_history_extract_and_restore_take_times(sites):
 @pytest.mark.slow
 def test_a_time_that_a_restore_discarded_is_not_counted_in_bumped_revisions(sites):
     site = sites()
-    created = {"name": "shop", "creationTimestamp": times.format_time(START - 1)}
+    created = {"name": "shop", "creationTimestamp": format_time(START - 1)}
     put(site, "/registry/namespaces/shop", "Namespace", metadata=created)
     run_cluster(site, (0, 0, 0), 120)
-    site.json("restore", "--at", times.format_time(START + 60), *site.yes)
+    site.json("restore", "--at", format_time(START + 60), *site.yes)
     site.cluster.call("/v3/maintenance/defragment")  # the restore compacts, and freed pages survive only by chance
-    report = site.json("extract", "live", "ns", "shop", "--at", times.format_time(START + 100))
+    report = site.json("extract", "live", "ns", "shop", "--at", format_time(START + 100))
     assert "a restore may have discarded later writes" in report["notes"][0]
     assert "revisions may also be" not in report["notes"][0]
 
@@ -110,11 +111,11 @@ def test_backups_date_data_without_timestamps(sites, tmp_path):
     for taken in (hour_ago, hour_ago + 1200):
         manifest = tmp_path / "store" / site.back_up()[0] / "manifest.json"
         fields = json.loads(manifest.read_text())
-        manifest.write_text(json.dumps(fields | {"time": times.format_time(taken)}))
+        manifest.write_text(json.dumps(fields | {"time": format_time(taken)}))
         revisions.append(fields["revision"])
     site.write()
     listed = site.json("history", "live")["versions"]
     periods = {item["revision"]: (item["earliest"], item["latest"]) for item in listed}
-    assert periods[revisions[0]] == ("", times.format_time(hour_ago + 30))
-    assert periods[revisions[1]] == (times.format_time(hour_ago), times.format_time(hour_ago + 1230))
+    assert periods[revisions[0]] == ("", format_time(hour_ago + 30))
+    assert periods[revisions[1]] == (format_time(hour_ago), format_time(hour_ago + 1230))
     assert site.json("restore", "--at", "50m", "--dry-run")["restore"]["at"]["revision"] == revisions[0]

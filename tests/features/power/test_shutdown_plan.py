@@ -7,8 +7,11 @@ import pytest
 from requorum.base.errors import Refused
 from requorum.features.power.plans import shutdown
 from requorum.plans.model import PlanHost, PowerSettings
+from requorum.plans.outage import services_stopped_by
 from requorum.plans.skip_host import skip_blocker, skip_hosts
+from requorum.runs.support.disk_probe import SPARE_BYTES
 from requorum.survey.evidence.model import Certificate
+from requorum.verdict.checks.certificates import default_expiry_cutoff, expiry_warnings
 from requorum.verdict.decide import decide
 from tests.helpers.clusters import (
     EXPIRED,
@@ -74,7 +77,7 @@ def test_kubernetes_stops_before_etcd(options, before, after):
         (cluster(*QUORUM, serving(3, deployment=UNKNOWN)), ("member-not-stopped", "m3")),
         (cluster(*SERVING, hosts=[host("cp", unreachable="no route")]), ("host-not-stopped", "cp")),
         (cluster(*SERVING, hosts=[host("cp", fault="no runtime")]), ("host-not-stopped", "cp")),
-        (cluster(*QUORUM, serving(3, place={"free": shutdown.SPARE_BYTES})), ("no-space", "host3")),
+        (cluster(*QUORUM, serving(3, place={"free": SPARE_BYTES})), ("no-space", "host3")),
         (cluster(*QUORUM, serving(3, certificates=(EXPIRED,))), ("danger-found", "m3")),
         (cluster(serving(1), serving(2, log=damaged(2).log)), ("restart-would-fail", "m2")),
     ],
@@ -122,7 +125,7 @@ def test_cluster_requests_go_to_a_serving_voter(first):
 def test_repeated_shutdown_remembers_the_units_that_the_first_one_stopped(ran):
     idle = replace(KUBELET, active="inactive", wanted=False)
     plan = plan_for(cluster(*SERVING, hosts=[host("cp", "kube-apiserver", services=(idle,))]), ran)
-    assert shutdown.services_stopped_by(plan) == ("cp: kube-apiserver", *ran)
+    assert services_stopped_by(plan) == ("cp: kube-apiserver", *ran)
 
 
 def test_shutdown_continues_without_a_majority_and_warns_of_each_lost_host():
@@ -147,7 +150,7 @@ def test_unfinished_maintenance_is_reported(third, codes):
 def test_each_host_with_a_certificate_that_expires_soon_is_reported_once():
     tomorrow, next_year = (Certificate(path="/pki/a.crt", not_after=days * 86400) for days in (1, 365))
     certificates = {"a": [next_year], "b": [next_year, tomorrow, EXPIRED], "c": [replace(EXPIRED, fault="not PEM")]}
-    assert [reason.key for reason in shutdown.expiry_warnings(certificates, shutdown.default_expiry_cutoff(0))] == [
+    assert [reason.key for reason in expiry_warnings(certificates, default_expiry_cutoff(0))] == [
         ("certificate-expiring", "b"),
         ("certificate-expiring", "c"),
     ]

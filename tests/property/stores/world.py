@@ -7,13 +7,13 @@ import contextlib
 import datetime
 from dataclasses import dataclass, field, replace
 
+from requorum.base.serialization.times import format_time
 from requorum.features.backups import prune_plan, replication, unfinished
 from requorum.features.backups.archive import layout, resuming, shipments
 from requorum.features.backups.timelines import continuity, ownership, recording
 from requorum.features.backups.timelines.history import read_history
 from requorum.features.backups.timelines.records import Fork, Record
 from requorum.inventory.backups import Retention
-from requorum.reports.backup_manifest import format_time
 from requorum.survey.evidence.cluster_identity import ClusterIdentity
 from tests.features.backups import stored
 

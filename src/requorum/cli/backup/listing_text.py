@@ -6,6 +6,7 @@ from collections.abc import Sequence
 
 from requorum.base.messages.long_lists import abridged
 from requorum.base.messages.phrases import format_count, format_duration, join_names
+from requorum.base.serialization.times import timestamp
 from requorum.base.shell import shellwords
 from requorum.cli.render.common import format_size, new_table
 from requorum.cli.terminal import console
@@ -17,7 +18,7 @@ from requorum.features.backups.reports.backup_list import (
     ListedTimeline,
 )
 from requorum.features.backups.selection import SKEW
-from requorum.reports.backup_manifest import Manifest, timestamp
+from requorum.reports.backup_manifest import Manifest
 
 _STYLES = {"verified": "green", "damaged": "red", "unreadable": "red", "unsigned": "red"}
 _TIMELINES = 5

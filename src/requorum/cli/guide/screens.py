@@ -11,13 +11,13 @@ from requorum.cli.render import guided
 from requorum.cli.render.verdict import print_sources
 from requorum.cli.terminal import console, shown
 from requorum.features.objects.commands import forks
+from requorum.features.objects.reports import Fork
 from requorum.operations import hosts
 from requorum.operations.hosts import HostSelection
 from requorum.operations.support import contents, unused_snapshots
 from requorum.plans import gates
 from requorum.plans.guidance import next_step
 from requorum.plans.guidance.actions import Action, Answers, Ask, Fix, Run, Wait, Way
-from requorum.reports.contents import Fork
 from requorum.verdict import model
 from requorum.verdict.checks import node
 from requorum.verdict.model import Source

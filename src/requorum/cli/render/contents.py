@@ -7,8 +7,9 @@ from requorum.base.messages.phrases import format_count, join_names
 from requorum.cli.terminal import shown, text
 from requorum.cli.terminal.console import Screen
 from requorum.features.objects.forks import MAX_EXAMPLES, Divergence, ForkPoint, KindCount, OwnChanges
+from requorum.features.objects.reports import Fork, ForkComparison, Side
 from requorum.features.objects.times import MAX_LEASE_PERIOD_SECONDS
-from requorum.reports.contents import Fork, ForkComparison, Kept, Side
+from requorum.reports.contents import Kept
 from requorum.runs.losses.reading import printable
 from requorum.survey.kubernetes import keys
 from requorum.verdict.explain.summary import format_ago

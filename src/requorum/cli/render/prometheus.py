@@ -6,11 +6,11 @@ import time
 from collections.abc import Mapping
 from pathlib import Path
 
+from requorum.base.serialization.times import timestamp
 from requorum.cli.terminal import console
-from requorum.features.backups.freshness import BackupFreshness, DatedBackup
 from requorum.operations.check import CheckResult
 from requorum.plans.replace import is_serving_voter
-from requorum.reports.backup_manifest import timestamp
+from requorum.reports.backup_freshness import BackupFreshness, DatedBackup
 
 STATES = {"ok": 0, "warning": 1, "critical": 2, "": 3}
 _Gauge = tuple[str, str, str, Mapping[str, float]]

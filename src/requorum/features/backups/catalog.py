@@ -38,8 +38,8 @@ from requorum.reports.backup_manifest import (
     Verification,
     parse_manifest,
     parse_verification,
-    timestamp,
 )
+from requorum.survey.evidence.backup_ids import id_time
 
 T = TypeVar("T")
 
@@ -156,14 +156,6 @@ class StoredBackup:
 def new_id(now: datetime.datetime) -> str:
     """Return a unique name that sorts by time."""
     return f"{now.astimezone(datetime.UTC):%Y%m%dT%H%M%SZ}-{secrets.token_hex(3)}"
-
-
-def id_time(backup_id: str) -> float:
-    """Return the Unix time in an ID, or 0 if it is not a valid time."""
-    try:
-        return timestamp(backup_id.partition("-")[0])
-    except ValueError:
-        return 0.0
 
 
 def is_verification(name: str) -> bool:

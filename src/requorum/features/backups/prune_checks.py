@@ -4,12 +4,13 @@ import contextlib
 import time
 
 from requorum.base.errors import Refused
+from requorum.base.serialization.times import format_time
 from requorum.features.backups import catalog
 from requorum.features.backups.catalog import StoredBackup
 from requorum.features.backups.selection import Backup
 from requorum.features.backups.stores.base import Missing, StoreError
 from requorum.hosts.parallel import parallel_map
-from requorum.reports.backup_manifest import Verification, format_time
+from requorum.reports.backup_manifest import Verification
 
 
 def require_intact(anchor: Backup, *, record: bool) -> None:

@@ -6,17 +6,18 @@ from dataclasses import dataclass, field
 from requorum.base.errors import Refused
 from requorum.base.messages import rival_timelines, unsigned
 from requorum.base.messages.long_lists import abridged
-from requorum.features.backups import catalog, retention, selection, unfinished
+from requorum.features.backups import retention, selection, unfinished
 from requorum.features.backups.archive import layout, upkeep
 from requorum.features.backups.archive.layout import Period, Series, Span
 from requorum.features.backups.archive.upkeep import Expiry
 from requorum.features.backups.catalog import Entry, StoredBackup
-from requorum.features.backups.retention import PruneReason
 from requorum.features.backups.selection import Backup
 from requorum.features.backups.timelines import ownership, records
 from requorum.features.backups.timelines.history import History
 from requorum.inventory.backups import Retention
 from requorum.reports.backup_manifest import Manifest
+from requorum.reports.backup_prune import PruneReason
+from requorum.survey.evidence.backup_ids import id_time
 from requorum.survey.evidence.cluster_identity import ClusterIdentity
 
 CLUSTER_HINT = "name any backup of the cluster to prune with `--cluster-of ID`; `requorum backup list` shows the IDs"
@@ -162,7 +163,7 @@ def _require_good_upload(
         return
     failed = [entry.id for entry in incomplete if newest and unfinished.is_upload_after(entry, newest)]
     if request.uploaded:  # an upload that is dated in the future did not follow this one
-        failed = [name for name in failed if catalog.id_time(name) <= now + selection.SKEW]
+        failed = [name for name in failed if id_time(name) <= now + selection.SKEW]
         if not any(backup.id == request.uploaded and backup.usable for backup in ours):
             failed = [request.uploaded]
     if failed or request.failed_store:

@@ -11,40 +11,11 @@ import datetime
 import itertools
 from collections.abc import Iterator, Sequence
 from dataclasses import dataclass, replace
-from typing import Literal
 
 from requorum.features.backups import selection
 from requorum.features.backups.selection import CLOCK_TOLERANCE, SKEW, Backup
 from requorum.inventory.backups import Retention
-
-PruneReason = Literal[
-    "last",
-    "hourly",
-    "daily",
-    "weekly",
-    "monthly",
-    "yearly",
-    "within",
-    "oldest",
-    "pinned",
-    "held",
-    "last-verified",
-    "future",
-    "before-gap",
-    "before-reset",
-    "after-reset",
-    "more-keys",
-    "host-files",
-    "archive",
-    "unreadable",
-    "unsigned",
-    "other-cluster",
-    "incomplete",
-    "changed",
-    "expired",
-    "abandoned",
-]
-"""Why a backup is kept or, for the last two, deleted."""
+from requorum.reports.backup_prune import PruneReason
 
 _Mark = tuple[Backup, PruneReason]
 """A backup, and one reason to keep it."""

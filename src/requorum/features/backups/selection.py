@@ -5,10 +5,11 @@ from collections.abc import Iterable, Sequence
 from dataclasses import dataclass
 
 from requorum.base.errors import UsageError
+from requorum.base.serialization.times import timestamp
 from requorum.features.backups.catalog import StoredBackup
-from requorum.reports.backup_manifest import Manifest, timestamp
+from requorum.reports.backup_manifest import Manifest
+from requorum.survey.evidence.backup_ids import matches
 
-LATEST = "latest"
 CLOCK_TOLERANCE = 3600.0
 """The seconds by which a writer and a store may differ and still agree. It includes the time that an upload takes."""
 SKEW = 120.0
@@ -70,11 +71,6 @@ def by_name(copies: Sequence[StoredBackup], name: str) -> tuple[StoredBackup, ..
             f"{name!r} matches {len(ids)} backups" if ids else f"no backup matches {name!r}", hint=LIST_HINT
         )
     return tuple(sorted(found, key=_rank))
-
-
-def matches(backup_id: str, name: str) -> bool:
-    """Return whether ``name`` is the start of an ID, or of its random suffix."""
-    return bool(name) and (backup_id.startswith(name) or backup_id.partition("-")[2].startswith(name))
 
 
 def taken_together(a: Backup, b: Backup) -> bool:

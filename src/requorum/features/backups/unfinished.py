@@ -7,6 +7,7 @@ from requorum.features.backups import catalog
 from requorum.features.backups.catalog import Entry, StoredBackup
 from requorum.features.backups.selection import SKEW, Backup
 from requorum.features.backups.stores import signatures
+from requorum.survey.evidence.backup_ids import id_time
 
 ABANDONED_SECONDS = 86400.0
 ONLY_HIDDEN = (
@@ -36,8 +37,8 @@ def is_upload_after(entry: Entry, newest: Backup) -> bool:
     times = [stored.modified for name, stored in entry.objects.items() if _is_uploaded(name)]
     if not times:
         return False
-    started = catalog.id_time(entry.id)
-    by_writer = started > catalog.id_time(newest.id) and started <= max(times) + SKEW
+    started = id_time(entry.id)
+    by_writer = started > id_time(newest.id) and started <= max(times) + SKEW
     copied = not newest.time_confirmed and newest.stored > newest.taken and entry.id < newest.id
     return by_writer or (min(times) > newest.stored and not copied)
 

@@ -10,9 +10,9 @@ import msgspec
 from requorum.base import errors
 from requorum.base.messages.phrases import format_duration
 from requorum.base.serialization import decoding
+from requorum.base.serialization.times import timestamp
 from requorum.features.fleet.engine import Records, Task
 from requorum.features.fleet.reports import ClusterResult, ClusterState, Operation
-from requorum.reports.backup_manifest import timestamp
 
 MAX_TEXT = 1000
 MAX_DETAILS = 20

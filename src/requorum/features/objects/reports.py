@@ -4,8 +4,10 @@ from dataclasses import dataclass
 from typing import Any, Literal
 
 from requorum.base.messages.reasons import Reason
+from requorum.base.messages.suggestion import Suggestion
 from requorum.features.objects.catalog import Identity
 from requorum.features.objects.comparison import Difference
+from requorum.features.objects.forks import Divergence
 
 __all__ = ["DataSource", "DeletedObject", "DeletionBurst", "Diff", "Extraction", "ObjectHistory", "ObjectVersion"]
 
@@ -117,3 +119,34 @@ class Extraction:
     notes: tuple[str, ...]
     warnings: tuple[str, ...] = ()
     warning_reasons: tuple[Reason, ...] = ()
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class Side:
+    """The sources of one timeline.
+
+    ``number`` is that of the best one in the verdict's sources, counted from 1. It is 0 if the verdict lists none, as
+    for a member that runs as a cluster of its own.
+    """
+
+    number: int
+    members: tuple[str, ...]
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class ForkComparison:
+    """How two sides differ. ``command`` lists every difference. If a side cannot be read, ``problem`` says why."""
+
+    first: Side
+    second: Side
+    command: Suggestion
+    divergence: Divergence | None = None
+    problem: str = ""
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class Fork:
+    """The comparisons of the best-ranked side with each other side. ``omitted`` numbers the sources left unread."""
+
+    comparisons: tuple[ForkComparison, ...]
+    omitted: tuple[int, ...] = ()

@@ -19,6 +19,7 @@ from typing import NamedTuple, TypeVar
 
 from requorum.base.errors import UsageError
 from requorum.base.messages.phrases import format_count
+from requorum.base.serialization.times import format_time
 from requorum.etcd.spans import covers
 from requorum.features.backups.archive.bounds import Bounds, Sample
 from requorum.features.objects.catalog import Catalog
@@ -196,11 +197,6 @@ class Clock:
             if period.latest <= time:
                 chosen = revision
         return chosen
-
-
-def format_time(time: float) -> str:
-    """Format a Unix time in UTC."""
-    return f"{datetime.datetime.fromtimestamp(time, datetime.UTC):%Y-%m-%dT%H:%M:%SZ}"
 
 
 def bounds(period: Period) -> tuple[str, str]:

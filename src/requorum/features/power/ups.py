@@ -8,16 +8,15 @@ from requorum.base.errors import RequorumError
 from requorum.deployments import envfile
 from requorum.hosts import launchers
 from requorum.hosts.connection import Connection, LocalConnection
+from requorum.hosts.launchers import SEARCH_PATH
 from requorum.hosts.parallel import parallel_map
-from requorum.hosts.system import commands, files, systemd
+from requorum.hosts.system import files, systemd
 from requorum.inventory.inventory import other_clusters
 from requorum.operations.hosts import ClusterAccess
 from requorum.reports.survey import SurveyAndVerdict
 from requorum.verdict.model import Finding, Level
 
 SETTINGS = Path("/etc/default/requorum")
-SEARCH_PATH = f"{commands.PATH}:/opt/bin:/root/.local/bin:/root/bin"
-"""The PATH used by the UPS shutdown hook and by the systemd unit that starts the cluster at boot."""
 _UNITS = ("requorum-ups.path", "requorum-ups.service")
 _HOOK = Path("/usr/share/requorum/ups/requorum-ups")
 _ENFORCE = Path("/sys/fs/selinux/enforce")

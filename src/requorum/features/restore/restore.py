@@ -13,9 +13,9 @@ from requorum.base.messages.hint import Hint, join_hints
 from requorum.base.messages.long_lists import abridged
 from requorum.base.messages.reasons import Reason, add_warnings
 from requorum.base.messages.suggestion import suggest
+from requorum.base.serialization.times import format_time
 from requorum.base.shell.shellwords import quote, repeated
 from requorum.features.backups.for_runs import other_hosts
-from requorum.features.backups.selection import LATEST
 from requorum.features.objects.rewind import backups
 from requorum.features.objects.rewind.finder import FIRST_WRITE, Finder, out_of_reach
 from requorum.features.restore import restore_backup
@@ -32,7 +32,6 @@ from requorum.plans import key_files, leased_keys, purposes
 from requorum.plans import restore as procedure
 from requorum.plans.model import Plan, Purpose
 from requorum.plans.route import Route
-from requorum.reports.backup_manifest import format_time
 from requorum.reports.plan import PlanReport
 from requorum.reports.runs import Recovery
 from requorum.reports.survey import SurveyAndVerdict
@@ -42,6 +41,7 @@ from requorum.runs.support import rewind
 from requorum.runs.verify import access
 from requorum.survey.datafiles import layouts
 from requorum.survey.datafiles.files import files_of, label
+from requorum.survey.evidence.backup_ids import LATEST
 from requorum.survey.evidence.model import Survey, known
 from requorum.survey.evidence.store_search import StoreSearch
 from requorum.survey.evidence.stores import is_side_file

@@ -13,20 +13,19 @@ from requorum.base.messages.hint import Hint, join_hints
 from requorum.base.messages.long_lists import abridged
 from requorum.base.messages.reasons import Reason, reasons_of
 from requorum.base.messages.suggestion import suggest
-from requorum.features.backups import selection
+from requorum.base.serialization.times import format_time
 from requorum.features.backups.reading import archive_points, backup_names, stored
 from requorum.features.backups.reading.archive_points import Chosen
 from requorum.features.backups.reading.backup_names import Named
 from requorum.features.backups.reading.stored import StoredBackups
-from requorum.features.backups.selection import LATEST
 from requorum.features.backups.timelines import ownership
 from requorum.operations import recovery_stores
 from requorum.operations import survey as surveys
 from requorum.operations.hosts import ClusterAccess
 from requorum.plans.restore import UNCHANGED
-from requorum.reports.backup_manifest import format_time
 from requorum.reports.plan import PlanReport
 from requorum.survey.datafiles.files import files_of
+from requorum.survey.evidence.backup_ids import LATEST, matches
 from requorum.survey.evidence.store_search import StoreSearch
 from requorum.survey.evidence.stores import BACKUP_NAME, cluster_in
 from requorum.survey.snapshots.disks import Disks
@@ -130,7 +129,7 @@ def choose_at(
         if ownership.of_different_clusters(listed.history.current(backups)):
             return None, ""  # without an archive, that must not stop a restore from the members' own files
     else:
-        backups = [backup for backup in listed.backups if selection.matches(backup.id, match[2])]
+        backups = [backup for backup in listed.backups if matches(backup.id, match[2])]
     coverage = archive_points.coverage(listed)
     if not (dated := dating.in_stores(listed, backups, files, time)):
         return None, coverage

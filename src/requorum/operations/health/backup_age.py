@@ -6,7 +6,7 @@ from requorum.base.messages import unsigned
 from requorum.base.messages.long_lists import abridged
 from requorum.base.messages.phrases import format_count, format_duration
 from requorum.base.shell import shellwords
-from requorum.features.backups.freshness import BackupFreshness, DatedBackup, StoreFreshness
+from requorum.reports.backup_freshness import BackupFreshness, DatedBackup, StoreFreshness
 from requorum.verdict.codes import FindingCode
 from requorum.verdict.model import Finding
 from requorum.verdict.recovery.stores import ACCEPT

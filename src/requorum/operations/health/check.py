@@ -9,10 +9,11 @@ from requorum.base.messages.suggestion import Suggestion
 from requorum.base.messages.warning_codes import WarningCode
 from requorum.deployments.values import has_fixed_settings
 from requorum.etcd import versions
-from requorum.features.backups.freshness import BackupFreshness
-from requorum.features.power.plans import shutdown
 from requorum.inventory.inventory import Accepted
 from requorum.operations.health import backup_age, health
+from requorum.plans.replace import restart_warning
+from requorum.reports.backup_freshness import BackupFreshness
+from requorum.reports.ready import State
 from requorum.runs.verify.prove import EndpointStatus, Proof
 from requorum.survey.evidence.advice import advice_for
 from requorum.survey.evidence.model import MemberEvidence, Survey, Unknown
@@ -20,7 +21,6 @@ from requorum.verdict.checks import quorum
 from requorum.verdict.codes import FindingCode
 from requorum.verdict.model import Finding, Level, Verdict
 
-State = Literal["ok", "warning", "critical"]
 QUOTA_WARNING_RATIO = 0.8
 DB_COPIES = 3
 """The number of db copies that a recovery needs space for: a working copy, the snapshot and the restored db."""
@@ -201,7 +201,7 @@ def _member_findings(member: MemberEvidence, survey: Survey) -> list[Finding]:
     def warn(code: FindingCode, name: str, text: str) -> None:
         findings.append(Finding(code=code, level="warning", subject=member.name, text=text, name=name))
 
-    if text := shutdown.restart_warning(member, survey):
+    if text := restart_warning(member, survey):
         warn("restart-would-fail", "", text)
     config, layout, db = member.known_config, member.known_place, member.readable_db
     if config and db:

@@ -6,12 +6,12 @@ from dataclasses import replace
 
 from requorum.base.messages.reasons import reasons_of
 from requorum.base.shell import shellwords
-from requorum.features.backups.freshness import BackupFreshness
 from requorum.operations.health import backup_age
 from requorum.plans import names
 from requorum.plans.guidance import next_step
 from requorum.plans.guidance.actions import Situation
 from requorum.plans.replace import is_serving_voter
+from requorum.reports.backup_freshness import BackupFreshness
 from requorum.runs.verify.prove import Proof
 from requorum.survey.evidence.advice import advice_for
 from requorum.survey.evidence.member_state import is_examined

@@ -5,7 +5,7 @@ from dataclasses import replace
 from typing import Literal
 
 from requorum.base.messages.phrases import format_count
-from requorum.features.backups.freshness import BackupFreshness
+from requorum.reports.backup_freshness import BackupFreshness
 from requorum.runs.verify.access import Problem
 from requorum.survey.evidence.model import HostEvidence, MemberEvidence, Survey, Unknown
 from requorum.verdict import model

@@ -3,15 +3,15 @@
 import contextlib
 from dataclasses import replace
 
+from requorum.base.serialization.times import format_time
 from requorum.etcd.mvcc.verify import NO_KEYS
-from requorum.features.backups.catalog import id_time
-from requorum.features.objects.times import format_time
 from requorum.operations.hosts import ClusterAccess
 from requorum.reports.contents import Kept
 from requorum.reports.survey import SurveyAndVerdict
 from requorum.runs.losses import source_states
 from requorum.survey.compare import merge
 from requorum.survey.datafiles.files import DataFiles, files_of
+from requorum.survey.evidence.backup_ids import id_time
 from requorum.survey.evidence.model import Survey
 from requorum.survey.evidence.stores import id_in
 from requorum.survey.readers import key_counts

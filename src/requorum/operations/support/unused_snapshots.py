@@ -5,11 +5,11 @@ from collections.abc import Sequence
 from fnmatch import fnmatchcase
 
 from requorum.base.shell import shellwords
-from requorum.features.backups.selection import LATEST, matches
 from requorum.hosts.location import Location, parse_location
 from requorum.operations.support.inputs import is_backup_name, is_remote
 from requorum.plans import gates
 from requorum.survey.datafiles.unpacking.names import without_suffix
+from requorum.survey.evidence.backup_ids import LATEST, matches
 from requorum.survey.evidence.model import Survey, Unknown
 from requorum.survey.evidence.stores import id_in
 from requorum.verdict import model

@@ -12,7 +12,6 @@ from requorum.base.errors import RequorumError
 from requorum.base.messages.reasons import reasons_of
 from requorum.base.serialization import decoding
 from requorum.deployments.run_names import is_power_run
-from requorum.features.power.steps import back_up
 from requorum.hosts.connection import Connection
 from requorum.hosts.parallel import parallel_map
 from requorum.hosts.system import files
@@ -20,6 +19,7 @@ from requorum.plans.model import Plan, PlanMember
 from requorum.runs.history import data_extent, writes
 from requorum.runs.state import journal as journals
 from requorum.runs.state import takeover
+from requorum.runs.state.formats import SHUTDOWN_SNAPSHOT
 from requorum.runs.state.journal import Journal
 from requorum.runs.steps.common import verify
 from requorum.runs.steps.restore import stage
@@ -197,7 +197,7 @@ def _runs_on(host: Connection, member: PlanMember, excluded_run: str) -> list[_O
         names = [
             name
             for name in names
-            if not is_power_run(name) or host.call(files.check_exists, work / name / back_up.NAME)
+            if not is_power_run(name) or host.call(files.check_exists, work / name / SHUTDOWN_SNAPSHOT)
         ]
     except (RequorumError, OSError):
         return []  # a rollback must not depend on a failed disk

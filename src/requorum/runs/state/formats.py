@@ -7,6 +7,8 @@ from requorum.base.errors import UsageError
 JOURNAL = "requorum/Journal/v1"
 LOCK = "requorum/Lock/v1"
 RECORD = "requorum/RunRecord/v1"
+SHUTDOWN_SNAPSHOT = "shutdown.db"
+"""The snapshot that a shutdown leaves in its run's directory on a host."""
 
 
 def matches(document: Mapping[str, object], schema: str) -> bool:

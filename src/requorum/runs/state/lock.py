@@ -22,11 +22,13 @@ from requorum.base.messages.hint import Hint
 from requorum.base.messages.suggestion import Suggestion, on_host, suggest
 from requorum.base.shell import shellwords
 from requorum.deployments.run_names import SHUTDOWN, is_power_run
+from requorum.hosts import machine
 from requorum.hosts.connection import Connection, Connections
 from requorum.hosts.remote import RemoteConnection
 from requorum.hosts.system import files, flock, processes
 from requorum.plans.model import PlanMember
 from requorum.runs.state import formats, journal
+from requorum.survey.member.status import port_of
 
 _BAD_LOCK_HINT = (
     "use `requorum status` to check whether a run is in progress; if not, delete the lock file and try again"
@@ -370,3 +372,9 @@ def release(host: Connection, member: PlanMember, run: str, *, inherited: bool =
         if isinstance(host, RemoteConnection):
             host.owned_files.pop(path_of(member), None)
         host.call(files.remove_created, path_of(member))
+
+
+def unblock_clients(host: Connection, member: PlanMember) -> None:
+    """Unblock a member's client port if a shutdown blocked it."""
+    if member.deployment.supervised:
+        machine.unblock_clients(host, port_of(member.config.endpoint))

@@ -12,14 +12,15 @@ from typing import Any
 from requorum.base.errors import RequorumError, UsageError
 from requorum.base.shell import shell_scripts
 from requorum.deployments import kubelet, parked_manifests
-from requorum.features.power.plans import shutdown
 from requorum.hosts.connection import Connection, Connections
 from requorum.hosts.parallel import parallel_map
 from requorum.hosts.system import commands, files, image_pins
 from requorum.plans import recover
 from requorum.plans.model import Plan
+from requorum.plans.outage import services_stopped_by
 from requorum.runs.state import journal, lock, takeover
 from requorum.survey.evidence import codec
+from requorum.survey.evidence.member_state import is_manageable
 from requorum.survey.evidence.model import STARTUP, DiskLayout, MemberEvidence, Survey, is_power_run
 from requorum.verdict.cluster import shutdown_record
 
@@ -238,9 +239,7 @@ class PreviousRuns:
 def read_previous_runs(survey: Survey, connections: Connections, *, take_over: bool) -> PreviousRuns:
     """Return the state left by earlier runs. Raises Locked if another run is active or a recovery is unfinished."""
     members = [
-        recover.planned_member(member, "keep", "", survey, "", "")
-        for member in survey.members
-        if shutdown.is_manageable(member)
+        recover.planned_member(member, "keep", "", survey, "", "") for member in survey.members if is_manageable(member)
     ]
     last_record = shutdown_record.latest_record(survey.members)
     interrupted, stopped = (
@@ -260,7 +259,7 @@ def read_previous_runs(survey: Survey, connections: Connections, *, take_over: b
             interrupted = True
             with contextlib.suppress(OSError, UsageError):
                 raw = host.call(files.read_file, Path(member.place.work, run, "plan.json"))
-                stopped.update(shutdown.services_stopped_by(codec.decode(raw, Plan)))
+                stopped.update(services_stopped_by(codec.decode(raw, Plan)))
         elif not takeover.has_ended(connections, members, run):
             raise lock.locked_error(host, member, lock_record)
     return PreviousRuns(interrupted=interrupted, stopped=frozenset(stopped))

@@ -183,3 +183,7 @@ def _source_size(plan: Plan, survey: Survey) -> int:
         if source and db and (host, db.path) == (source.host, source.db):
             return db.total_size
     return 0
+
+
+SPARE_BYTES = 256 << 20
+"""The disk space to leave free when saving a snapshot, because etcd preallocates two WAL files at startup."""

@@ -76,3 +76,8 @@ def describe_not_examined(survey: Survey) -> str:
     if len(states) == 1:
         return f"{states[0].member} was not examined ({states[0].reason})"
     return f"{', '.join(state.member for state in states)} were not examined ({states[0].member}: {states[0].reason})"
+
+
+def is_manageable(member: MemberEvidence) -> bool:
+    """Return whether the survey found the configuration, deployment and paths needed to stop and start the member."""
+    return all((member.known_config, member.known_deployment, member.known_place))

@@ -1,6 +1,6 @@
 """Offer the WAL archive as the WAL of a stored backup, and describe what it held."""
 
-from requorum.reports.backup_manifest import format_time
+from requorum.base.serialization.times import format_time
 from requorum.survey.datafiles.failures import NotUnpacked
 from requorum.survey.datafiles.files import DataFiles
 from requorum.survey.evidence.stores import ArchivedWal, archive_path

@@ -1,9 +1,10 @@
 """Check the dates of TLS certificates against their hosts' clocks."""
 
-from collections.abc import Iterator
+from collections.abc import Iterator, Mapping, Sequence
 from dataclasses import replace
 from datetime import UTC, datetime
 
+from requorum.base.messages.reasons import Reason
 from requorum.survey.evidence.model import Certificate, HostEvidence, MemberEvidence, Survey, as_static_pod
 from requorum.verdict.checks import node
 from requorum.verdict.checks.clocks import SET_CLOCK, format_skew
@@ -147,3 +148,28 @@ def _kubelet_finding(host: HostEvidence, member: MemberEvidence | None, certific
         evidence=_describe_dates(certificate),
         fix=renewal.REPAIR if member and member.start.kubeadm else f"on {host.name}, {renewal.KUBELET}",
     )
+
+
+def default_expiry_cutoff(now: float) -> float:
+    """Return the Unix time that certificate expiry dates are checked against when no outage length is given."""
+    return now + EXPIRES_SOON_DAYS * 86400
+
+
+def expiry_warnings(certificates: Mapping[str, Sequence[Certificate]], before: float) -> Iterator[Reason]:
+    """Yield warnings for each host's certificates that are unreadable or expire before the Unix time ``before``."""
+    for host, host_certificates in certificates.items():
+        for unread in (certificate for certificate in host_certificates if certificate.fault):
+            text = f"{host}: cannot determine when the certificates in {unread.path} expire: {unread.fault}"
+            yield Reason(code="certificate-expiring", subject=host, text=text)
+        if expiries := sorted(
+            (certificate.not_after, certificate.path)
+            for certificate in host_certificates
+            if not certificate.fault and certificate.not_after < before
+        ):
+            day = datetime.fromtimestamp(expiries[0][0], UTC).date()
+            more = f" and {len(expiries) - 1} more" if expiries[1:] else ""
+            yield Reason(
+                code="certificate-expiring",
+                subject=host,
+                text=f"{host}: certificate {expiries[0][1]} is valid only until {day}; renew it{more}",
+            )

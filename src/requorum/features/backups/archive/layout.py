@@ -14,10 +14,10 @@ from collections.abc import Iterable, Sequence
 from dataclasses import dataclass
 from functools import cached_property
 
-from requorum.features.backups import catalog
 from requorum.features.backups.selection import Backup
 from requorum.features.backups.stores import signatures
 from requorum.features.backups.stores.base import Archived, Missing, Store, StoredObject, take
+from requorum.survey.evidence.backup_ids import id_time
 
 DIRECTORY = "wal"
 STARTED = "started.txt"
@@ -140,8 +140,8 @@ def pieces_in(objects: Iterable[StoredObject]) -> list[Piece]:
                 first=int(match[4]),
                 last=int(match[5]),
                 revision=int(match[6]),
-                since=catalog.id_time(match[7]),
-                until=catalog.id_time(match[8]),
+                since=id_time(match[7]),
+                until=id_time(match[8]),
                 size=stored.size,
                 modified=stored.modified,
                 signatures=tuple(signed.get(stored.key, ())),
@@ -175,7 +175,7 @@ def _beginnings(spans: Sequence[Span]) -> dict[Series, float]:
     """Return when each series began. A fast clock cannot put that after the store received one of its objects."""
     began: dict[Series, float] = {}
     for span in spans:
-        earlier = began.get(span.series, catalog.id_time(span.series.base))
+        earlier = began.get(span.series, id_time(span.series.base))
         began[span.series] = min(earlier, span.first_stored)
     return began
 

@@ -16,6 +16,7 @@ from requorum.features.backups.commands import listing
 from requorum.features.backups.commands.targets import Target
 from requorum.features.backups.reports.backup_change import BackupChange, ChangedCopy, Outcome
 from requorum.features.backups.stores.base import Missing, StoreError
+from requorum.survey.evidence.backup_ids import id_time
 
 __all__ = ["delete", "pin", "unpin"]
 
@@ -121,7 +122,7 @@ def _require_unpinned(entry: catalog.Entry) -> None:
 def _require_not_uploading(entry: catalog.Entry) -> None:
     """Raise Refused if an upload may still write its manifest, and so report a backup that has no snapshot."""
     touched = max(stored.modified for stored in entry.objects.values())
-    if not entry.complete and max(touched, catalog.id_time(entry.id)) > time.time() - _UPLOAD_SECONDS:
+    if not entry.complete and max(touched, id_time(entry.id)) > time.time() - _UPLOAD_SECONDS:
         raise Refused(
             f"{entry.id} is incomplete in {entry.store.url}, and was written to in the last hour",
             code="delete-unsafe",

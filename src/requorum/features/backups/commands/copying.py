@@ -7,7 +7,7 @@ from requorum.base.errors import NoSource, UsageError
 from requorum.base.messages.phrases import format_count, join_names
 from requorum.base.messages.reasons import Reason, with_warnings
 from requorum.base.shell import shellwords
-from requorum.features.backups import catalog, empty_stores, replication, selection
+from requorum.features.backups import catalog, empty_stores, replication
 from requorum.features.backups.catalog import StoredBackup
 from requorum.features.backups.commands import listing
 from requorum.features.backups.commands.targets import Target, store_settings
@@ -17,6 +17,7 @@ from requorum.features.backups.stores.base import Store, StoreError
 from requorum.features.backups.stores.opening import open_stores
 from requorum.features.backups.timelines.history import History
 from requorum.features.backups.timelines.listing import list_whole
+from requorum.survey.evidence.backup_ids import LATEST
 
 __all__ = ["copy_backups"]
 
@@ -35,7 +36,7 @@ def copy_backups(
         sources = tuple(store for store in target.stores if store.url != destination.url)
         if not sources:
             raise UsageError(f"{to} is the only store", hint="name the store to copy from with `--store URL`")
-        listings, _, warnings = listing.read_stores(replace(target, stores=sources), selection.LATEST)
+        listings, _, warnings = listing.read_stores(replace(target, stores=sources), LATEST)
         history = listing.history_of(listings)
         copies, warnings = listing.select(target, history, warnings, name)
         ids = {copy.entry.id for copy in copies}

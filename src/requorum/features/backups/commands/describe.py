@@ -5,9 +5,10 @@ import datetime
 import os
 from collections.abc import Sequence
 
+from requorum.base.serialization.times import format_time
 from requorum.features.backups import catalog
 from requorum.features.backups.commands.members import Member, asking
-from requorum.reports.backup_manifest import BackupMember, Manifest, format_time
+from requorum.reports.backup_manifest import BackupMember, Manifest
 from requorum.survey.evidence.model import Peer
 from requorum.survey.kubernetes import cluster_uid
 from requorum.survey.member import status

@@ -9,6 +9,7 @@ from requorum.base.errors import NoSource, RequorumError, UsageError
 from requorum.base.messages import unsigned
 from requorum.base.messages.phrases import format_count
 from requorum.base.messages.reasons import Reason, add_warnings, texts, with_warnings
+from requorum.base.serialization.times import format_time, timestamp
 from requorum.base.shell.shellwords import quote
 from requorum.features.backups import catalog, empty_stores, selection, unfinished
 from requorum.features.backups.catalog import StoredBackup
@@ -25,7 +26,6 @@ from requorum.features.backups.reports.backup_list import (
     State,
     TimelineState,
 )
-from requorum.features.backups.selection import LATEST
 from requorum.features.backups.stores.base import Denied, Store, StoreError
 from requorum.features.backups.stores.opening import open_stores
 from requorum.features.backups.timelines.history import History, read_history
@@ -33,7 +33,7 @@ from requorum.features.backups.timelines.listing import Listing, list_each
 from requorum.features.backups.timelines.ownership import Choice, branches_of
 from requorum.hosts.parallel import parallel_map
 from requorum.operations import recovery_stores
-from requorum.reports.backup_manifest import format_time, timestamp
+from requorum.survey.evidence.backup_ids import LATEST, matches
 
 __all__ = ["list_backups", "show_backup", "show_in_any"]
 
@@ -213,7 +213,7 @@ def _read_store(store: Store, cluster: str, name: str) -> _Reading:
         entries = catalog.entries_in(store, objects)
         listing = Listing.of(store, [stored for stored in objects if stored.key.startswith(f"{cluster}/")])
         ours = [entry for entry in listing.entries if unfinished.own_files(entry)]
-        listing.load([entry for entry in ours if name == LATEST or selection.matches(entry.id, name)])
+        listing.load([entry for entry in ours if name == LATEST or matches(entry.id, name)])
     except StoreError as err:
         return _Reading(ListedStore(store=store.url, problem=err.message), error=err)
     others = sorted({entry.cluster for entry in entries if entry.complete} - {cluster})

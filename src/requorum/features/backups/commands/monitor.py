@@ -10,7 +10,6 @@ from requorum.features.backups import freshness
 from requorum.features.backups.archive import shipments
 from requorum.features.backups.commands import admission, own_runs, ownership, targets
 from requorum.features.backups.commands.members import Member
-from requorum.features.backups.freshness import BackupFreshness, StoreFreshness
 from requorum.features.backups.reading.stores import WAIT_VARIABLE, wait_seconds
 from requorum.features.backups.stores import signed
 from requorum.features.backups.stores.opening import open_stores
@@ -24,6 +23,7 @@ from requorum.hosts.system.files import free_for_root
 from requorum.inventory.backups import BackupSettings, StoreSettings
 from requorum.operations.health import backup_age
 from requorum.operations.hosts import ClusterAccess
+from requorum.reports.backup_freshness import BackupFreshness, StoreFreshness
 from requorum.reports.backup_manifest import Manifest
 from requorum.survey.evidence.model import Survey
 

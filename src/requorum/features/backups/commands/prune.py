@@ -20,7 +20,7 @@ from requorum.features.backups.catalog import StoredBackup
 from requorum.features.backups.commands import hidden_data, own_runs
 from requorum.features.backups.commands.targets import Target, require_valid_settings
 from requorum.features.backups.prune_plan import PrunePlan, Request
-from requorum.features.backups.retention import KEY_LOSS_FACTOR, PruneReason
+from requorum.features.backups.retention import KEY_LOSS_FACTOR
 from requorum.features.backups.selection import Backup
 from requorum.features.backups.stores.base import Denied, Store, StoreError
 from requorum.features.backups.timelines.history import read_history
@@ -29,7 +29,7 @@ from requorum.hosts.parallel import parallel_map
 from requorum.inventory.backups import Retention, scheme_of
 from requorum.operations.hosts import ClusterAccess
 from requorum.reports.backup_manifest import Manifest
-from requorum.reports.backup_prune import BackupPrune, PrunedBackup, PrunedStore
+from requorum.reports.backup_prune import BackupPrune, PrunedBackup, PrunedStore, PruneReason
 from requorum.survey.evidence.cluster_identity import ClusterIdentity
 from requorum.survey.evidence.model import known
 

@@ -2,8 +2,8 @@
 
 from collections.abc import Sequence
 
-from requorum.features.backups.freshness import StoreFreshness
 from requorum.plans import outage
+from requorum.reports.backup_freshness import StoreFreshness
 from requorum.reports.ready import RestoreEstimate
 
 ENTRIES_PER_SECOND = 10_000

@@ -11,6 +11,7 @@ from pathlib import Path
 from typing import Literal
 
 from requorum.base.errors import RequorumError
+from requorum.base.serialization.times import format_time
 from requorum.etcd import versions
 from requorum.etcd.faults import EtcdFileError
 from requorum.etcd.mvcc import dbfile, verify
@@ -22,7 +23,7 @@ from requorum.hosts.etcd_programs.binaries import Binaries
 from requorum.hosts.system import commands, files
 from requorum.inventory.inventory import Host
 from requorum.operations.hosts import ClusterAccess
-from requorum.reports.backup_manifest import Manifest, Verification, format_time
+from requorum.reports.backup_manifest import Manifest, Verification
 from requorum.runs.workbench import stages, trial
 from requorum.runs.workbench.build import Recipe
 

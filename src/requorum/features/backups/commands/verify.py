@@ -24,6 +24,7 @@ from requorum.features.backups.stores.signed import CannotSign
 from requorum.features.backups.timelines.history import History
 from requorum.features.backups.timelines.listing import Listing, list_each
 from requorum.operations.hosts import HostSelection
+from requorum.survey.evidence.backup_ids import LATEST
 
 __all__ = ["failure_of", "verify"]
 
@@ -33,7 +34,7 @@ _BAD_HINT = "run `requorum backup create` to take a new backup, and `requorum ba
 def verify(
     target: Target,
     at: HostSelection,
-    name: str | None = selection.LATEST,
+    name: str | None = LATEST,
     *,
     spool_dir: Path | None = None,
     show: Callable[[CheckedCopy], object] = str,
@@ -51,7 +52,7 @@ def verify(
             raise failures[0] from None
         raise
     checker = _Checker(target, at, spool_dir, unsigned.warnings(history.unsigned))
-    if name not in (None, selection.LATEST):
+    if name not in (None, LATEST):
         selected, checker.warnings = open_named(selected)
     for failure in failures:
         checker.warn("backup-copy-not-checked", f"a store was not checked: {failure.message}")
@@ -96,7 +97,7 @@ def failure_of(report: BackupVerify) -> RequorumError:
 
 def _select(history: History, name: str | None, target: Target) -> list[StoredBackup]:
     """Return the copies to check. ``latest`` does not skip a damaged backup, because an older one would then pass."""
-    if name is not None and name != selection.LATEST:
+    if name is not None and name != LATEST:
         return list(history.resolve(name))
     complete = sorted(
         (copy for copy in history.copies if copy.entry.complete and not copy.entry.unsigned),

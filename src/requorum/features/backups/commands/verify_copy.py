@@ -5,12 +5,13 @@ import time
 from dataclasses import replace
 from pathlib import Path
 
+from requorum.base.serialization.times import format_time
 from requorum.features.backups import spool
 from requorum.features.backups.catalog import StoredBackup
 from requorum.features.backups.commands import encryption_keys
 from requorum.features.backups.commands.trial_restore import trial_restore
 from requorum.operations.hosts import ClusterAccess, HostSelection
-from requorum.reports.backup_manifest import Manifest, Verification, format_time
+from requorum.reports.backup_manifest import Manifest, Verification
 from requorum.survey.datafiles.failures import BadCopy
 from requorum.survey.datafiles.files import DataFiles
 

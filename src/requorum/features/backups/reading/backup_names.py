@@ -7,10 +7,9 @@ from requorum.base.errors import UsageError
 from requorum.base.messages import unsigned
 from requorum.base.messages.long_lists import abridged
 from requorum.base.messages.reasons import Reason
-from requorum.features.backups import selection
 from requorum.features.backups.reading import stored
 from requorum.features.backups.reading.stored import StoredBackups
-from requorum.features.backups.selection import LATEST, Backup
+from requorum.features.backups.selection import Backup
 from requorum.features.backups.timelines import ownership
 from requorum.hosts.location import Location
 from requorum.runs.state import journal as journals
@@ -18,6 +17,7 @@ from requorum.runs.state import own_restores
 from requorum.runs.state.journal import Journal
 from requorum.survey.datafiles.files import DataFiles
 from requorum.survey.evidence import identity
+from requorum.survey.evidence.backup_ids import LATEST, matches
 from requorum.survey.evidence.bases import skipped_warning
 from requorum.survey.evidence.cluster_identity import parse_id
 from requorum.survey.evidence.model import SnapshotEvidence, Unknown
@@ -81,7 +81,7 @@ def by_id(listed: StoredBackups, name: str, *, anywhere: bool) -> list[str]:
     """Return the backups whose ID ``name`` matches. With ``anywhere``, try the other clusters' if there is none."""
 
     def matching(paths: set[str]) -> list[str]:
-        return sorted(path for path in paths if selection.matches(id_in(path), name))
+        return sorted(path for path in paths if matches(id_in(path), name))
 
     return matching(listed.paths) or (matching(listed.stores.all_paths()) if anywhere else [])
 

@@ -11,7 +11,6 @@ from requorum.base.messages import unsigned
 from requorum.base.shell import shellwords
 from requorum.etcd.faults import EtcdFileError
 from requorum.etcd.wal import first_start
-from requorum.features.backups import catalog
 from requorum.features.backups.archive.layout import Span
 from requorum.features.backups.reading import stores
 from requorum.features.backups.selection import Backup
@@ -19,6 +18,7 @@ from requorum.features.backups.timelines import ownership
 from requorum.features.backups.timelines.history import History
 from requorum.survey.datafiles.files import DataFiles
 from requorum.survey.evidence import backup_order
+from requorum.survey.evidence.backup_ids import id_time
 from requorum.survey.evidence.cluster_identity import parse_id
 from requorum.survey.evidence.leftovers import LeftoverRun
 from requorum.survey.evidence.model import DbEvidence, Peer, SnapshotEvidence, Unknown
@@ -340,7 +340,7 @@ def candidate_of(backup: Backup) -> Candidate:
 
 
 def _candidate_without_header(path: str) -> Candidate:
-    file = ListedFile(path=path, size=0, modified=catalog.id_time(id_in(path)), header=None)
+    file = ListedFile(path=path, size=0, modified=id_time(id_in(path)), header=None)
     return replace(candidates.from_file("", file), found=True)
 
 

@@ -15,6 +15,7 @@ from typing import IO, TYPE_CHECKING, TypeVar
 
 from requorum.base.errors import RequorumError, UsageError
 from requorum.base.runtime.state import state_directory
+from requorum.base.serialization.times import timestamp
 from requorum.etcd import datadir
 from requorum.features.backups import catalog
 from requorum.features.backups.archive import layout
@@ -29,10 +30,11 @@ from requorum.hosts.connection import Connections
 from requorum.hosts.parallel import call_with_timeout, parallel_map
 from requorum.inventory import signers
 from requorum.inventory.backups import StoreSettings
-from requorum.reports.backup_manifest import BackupFile, timestamp
+from requorum.reports.backup_manifest import BackupFile
 from requorum.survey.datafiles.failures import CannotUnpack
 from requorum.survey.datafiles.unpacking import age
 from requorum.survey.datafiles.workspace import Workspace
+from requorum.survey.evidence.backup_ids import id_time
 from requorum.survey.evidence.cluster_identity import parse_id
 from requorum.survey.evidence.packing import Packing
 from requorum.survey.evidence.stores import StoreProblem
@@ -238,7 +240,7 @@ class Stores:
     def load_around(self, name: str, time: float) -> None:
         """Also read the manifests of the last backups before a Unix time, which may be too old for the listing."""
         for client in self._clients:
-            earlier = [entry for entry in client.listing(name).trusted if catalog.id_time(entry.id) <= time]
+            earlier = [entry for entry in client.listing(name).trusted if id_time(entry.id) <= time]
             parallel_map(client.copy_of, [*map(path_of, earlier[:SAMPLES])], limit=catalog.PARALLEL_READS)
 
     def secrets(self, path: str, identities: Sequence[Path], workspace: Workspace) -> "dict[str, Saved]":
@@ -361,7 +363,7 @@ def _fetch(
         else:
             if manifest is None:
                 url = f"{client.settings.url}/{entry.key(entry.snapshot_name)}"
-                return file, catalog.id_time(entry.id), Packing(url=url, unsigned=client.has_signers)
+                return file, id_time(entry.id), Packing(url=url, unsigned=client.has_signers)
             url, written = f"{client.settings.url}/{entry.key(manifest.snapshot.name)}", timestamp(manifest.time)
             taken = int(min(written, entry.arrival))
             origin = Packing(url=url, cluster_id=manifest.cluster_id, request_id=manifest.request_id, taken=taken)

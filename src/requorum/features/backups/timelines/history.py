@@ -18,6 +18,7 @@ from requorum.features.backups.timelines.inference import Shipped
 from requorum.features.backups.timelines.lineage import Lineage
 from requorum.features.backups.timelines.listing import Listing
 from requorum.features.backups.timelines.records import Record, StoredRecord
+from requorum.survey.evidence.backup_ids import LATEST
 
 
 def read_history(listings: Iterable[Listing], rolled_back: Iterable[int] = (), now: float | None = None) -> "History":
@@ -129,7 +130,7 @@ class History:
 
         Raises NoSource if none of ``among`` is usable, and UsageError if another name does not select exactly one.
         """
-        if name != selection.LATEST:
+        if name != LATEST:
             return selection.by_name(self.copies, name)
         for backup in self.backups if among is None else among:
             if backup.usable:

@@ -12,10 +12,10 @@ from collections.abc import Callable, Collection, Sequence
 from dataclasses import dataclass
 from functools import cached_property
 
-from requorum.features.backups import catalog
 from requorum.features.backups.archive.layout import Period, Series, Span
 from requorum.features.backups.selection import SKEW, Backup, taken_together
 from requorum.features.backups.timelines.lineage import Lineage
+from requorum.survey.evidence.backup_ids import id_time
 from requorum.survey.evidence.cluster_identity import Progress, parse_id
 
 
@@ -124,7 +124,7 @@ def _began_before(item: Shipped, backup: Backup) -> bool:
         return False
     if backup.manifest.timeline and (base is None or base.manifest.timeline):
         return True  # its writer compared the cluster with the store
-    began = min(catalog.id_time(item.series.base), item.first_stored)
+    began = min(id_time(item.series.base), item.first_stored)
     return began <= max(backup.taken, backup.stored) + SKEW and not (base and base.replaces(backup))
 
 

@@ -20,9 +20,10 @@ from requorum.base.messages import rival_timelines
 from requorum.base.messages.hint import Hint
 from requorum.base.messages.reasons import Reason
 from requorum.base.messages.suggestion import suggest
-from requorum.features.backups.selection import LATEST, LIST_HINT, Backup
+from requorum.base.serialization.times import format_time
+from requorum.features.backups.selection import LIST_HINT, Backup
 from requorum.features.backups.timelines.history import History
-from requorum.reports.backup_manifest import format_time
+from requorum.survey.evidence.backup_ids import LATEST
 from requorum.survey.evidence.cluster_identity import ClusterIdentity, parse_id
 
 

@@ -5,13 +5,13 @@ import math
 from collections.abc import Callable, Collection, Iterable, Sequence
 from dataclasses import dataclass, replace
 
+from requorum.base.serialization.times import format_time
 from requorum.features.backups.archive.bounds import Bounds, Sample
 from requorum.features.backups.archive.layout import Period, Piece, Span
 from requorum.features.backups.archive.shipments import Header
 from requorum.features.backups.catalog import Altered
 from requorum.features.backups.selection import Backup
 from requorum.features.backups.timelines import inference
-from requorum.reports.backup_manifest import format_time
 
 BACKUP_LATENCY_SECONDS = 30.0
 """The longest time from the start of a backup to its snapshot."""

@@ -13,6 +13,7 @@ import hashlib
 from collections.abc import Iterator, Sequence
 from dataclasses import dataclass, replace
 
+from requorum.base.serialization.times import format_time, timestamp
 from requorum.features.backups import catalog
 from requorum.features.backups.archive.layout import Span
 from requorum.features.backups.selection import Backup
@@ -32,7 +33,7 @@ from requorum.features.backups.timelines.history import History, read_history
 from requorum.features.backups.timelines.lineage import Lineage
 from requorum.features.backups.timelines.listing import Listing, list_recent
 from requorum.features.backups.timelines.records import Fork, Record
-from requorum.reports.backup_manifest import Manifest, format_time, timestamp
+from requorum.reports.backup_manifest import Manifest
 from requorum.survey.evidence.cluster_identity import ClusterIdentity, parse_id
 
 _MAX_RETURNS = 3

@@ -17,6 +17,7 @@ from typing import Literal, cast, get_args
 
 import msgspec
 
+from requorum.base.serialization.times import format_time, timestamp
 from requorum.features.backups.catalog import PARALLEL_READS
 from requorum.features.backups.stores.base import (
     Altered,
@@ -123,12 +124,12 @@ def name_after_reset(cluster_id: str, reset_time: str) -> str:
 
 def write(store: Store, cluster: str, record: Record) -> StoredRecord:
     """Add a record. Raises StoreError."""
-    moment = backup_manifest.timestamp(record.time) if backup_manifest.is_time(record.time) else time.time()
-    record = replace(record, time=backup_manifest.format_time(moment))
+    moment = timestamp(record.time) if backup_manifest.is_time(record.time) else time.time()
+    record = replace(record, time=format_time(moment))
     raw = msgspec.json.format(msgspec.json.encode(record)) + b"\n"
     key = f"{cluster}/{DIRECTORY}/{record.timeline}.{record.cause}.{_digest(raw)}.json"
     put_retrying(store, key, lambda: [raw])
-    return StoredRecord(record=record, date=backup_manifest.timestamp(record.time), key=key, raw=raw)
+    return StoredRecord(record=record, date=timestamp(record.time), key=key, raw=raw)
 
 
 def is_record(key: str) -> bool:
@@ -148,7 +149,7 @@ def read_all(store: Store, objects: Iterable[StoredObject], known: Sequence[Stor
 def _read(store: Store, stored: StoredObject) -> StoredRecord:
     match = _KEY.fullmatch(stored.key)
     assert match
-    named = Record(timeline=match[1], cause=cast("Cause", match[2]), time=backup_manifest.format_time(stored.modified))
+    named = Record(timeline=match[1], cause=cast("Cause", match[2]), time=format_time(stored.modified))
     try:
         raw = take(store.get(stored.key), backup_manifest.MAX_RECORD_BYTES)
         if _digest(raw) != match[3]:
@@ -161,7 +162,7 @@ def _read(store: Store, stored: StoredObject) -> StoredRecord:
     except (Missing, Archived, Denied, Altered) as err:
         problem = err.message
     else:
-        date = min(backup_manifest.timestamp(record.time), stored.modified)
+        date = min(timestamp(record.time), stored.modified)
         return StoredRecord(record=record, date=date, key=stored.key, raw=raw)
     return StoredRecord(record=named, date=stored.modified, key=stored.key, problem=problem)
 

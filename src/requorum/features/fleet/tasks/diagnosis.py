@@ -6,12 +6,12 @@ from dataclasses import replace
 from requorum.base import errors
 from requorum.base.messages.suggestion import Suggestion
 from requorum.features.backups.commands.schedule import archive_health
-from requorum.features.backups.freshness import BackupFreshness
 from requorum.features.fleet.reports import ArchiveState, ClusterResult, ClusterState
 from requorum.inventory.inventory import Inventory
 from requorum.plans import gates
 from requorum.plans.guidance import next_step
 from requorum.plans.guidance.actions import Done, Situation
+from requorum.reports.backup_freshness import BackupFreshness
 from requorum.reports.survey import SurveyAndVerdict
 from requorum.verdict import model
 from requorum.verdict.cluster import shutdown_record

@@ -14,6 +14,7 @@ from dataclasses import dataclass, replace
 from pathlib import Path
 
 from requorum.base.errors import RequorumError, UsageError
+from requorum.base.serialization.times import format_time
 from requorum.etcd import messages
 from requorum.etcd.faults import EtcdFileError
 from requorum.etcd.mvcc.dbfile import DbFacts
@@ -30,7 +31,7 @@ from requorum.features.objects.history.archive.entries import Entries
 from requorum.features.objects.history.archive.spool import Spool
 from requorum.features.objects.history.model import History
 from requorum.features.objects.history.reading import Files
-from requorum.features.objects.times import Clock, Moment, Period, format_time
+from requorum.features.objects.times import Clock, Moment, Period
 from requorum.hosts.connection import LocalConnection
 from requorum.survey.datafiles.files import DataFiles
 from requorum.survey.evidence.cluster_identity import parse_id

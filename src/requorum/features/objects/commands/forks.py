@@ -15,9 +15,9 @@ from requorum.features.objects.commands import source_files
 from requorum.features.objects.forks import ForkPoint
 from requorum.features.objects.history import reading
 from requorum.features.objects.history.model import History
+from requorum.features.objects.reports import Fork, ForkComparison, Side
 from requorum.hosts.location import Location
 from requorum.operations.hosts import ClusterAccess
-from requorum.reports.contents import Fork, ForkComparison, Side
 from requorum.reports.survey import SurveyAndVerdict
 from requorum.runs.losses import source_states
 from requorum.survey.datafiles import workspace

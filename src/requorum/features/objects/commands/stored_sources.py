@@ -6,11 +6,12 @@ from dataclasses import dataclass, replace
 from pathlib import Path
 
 from requorum.base.errors import RequorumError, UsageError
+from requorum.base.serialization.times import format_time
 from requorum.etcd.mvcc import rewind
 from requorum.features.backups.reading import archive_points, backup_names, stored
 from requorum.features.backups.reading.archive_points import Chosen
 from requorum.features.backups.reading.stored import StoredBackups
-from requorum.features.backups.selection import LATEST, Backup
+from requorum.features.backups.selection import Backup
 from requorum.features.backups.timelines import ownership, points
 from requorum.features.backups.timelines.points import Mark
 from requorum.features.objects.commands import dating
@@ -19,9 +20,9 @@ from requorum.features.objects.history.reading import Files
 from requorum.hosts.connection import LocalConnection
 from requorum.operations import recovery_stores
 from requorum.operations.hosts import ClusterAccess, HostSelection
-from requorum.reports.backup_manifest import format_time
 from requorum.survey.datafiles import copies
 from requorum.survey.datafiles.files import DataFiles
+from requorum.survey.evidence.backup_ids import LATEST
 from requorum.survey.evidence.cluster_identity import parse_id
 from requorum.survey.evidence.store_search import StoreSearch
 from requorum.survey.evidence.stores import BACKUP_NAME, cluster_in

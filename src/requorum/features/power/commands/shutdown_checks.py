@@ -20,14 +20,16 @@ from requorum.plans.model import PowerSettings
 from requorum.runs.kubernetes import objects
 from requorum.runs.verify.kubernetes import kubectl_for
 from requorum.survey import gather
+from requorum.survey.evidence.member_state import is_manageable
 from requorum.survey.evidence.model import Survey
 from requorum.survey.member.tls import kubernetes_certificates
+from requorum.verdict.checks.certificates import default_expiry_cutoff, expiry_warnings
 from requorum.verdict.cluster import wal_checks
 
 
 def unsurveyed_running_members(world: ClusterAccess, survey: Survey) -> tuple[str, ...]:
     """Return the members that could not be surveyed but still respond at their peer URLs."""
-    surveyed = [member for member in survey.members if procedure.is_manageable(member)]
+    surveyed = [member for member in survey.members if is_manageable(member)]
     peers = {peer for member in surveyed if member.readable_db for peer in member.readable_db.peers}
     probes = [
         (peer.name, url)
@@ -94,7 +96,7 @@ def check_workers(at: HostSelection, wanted: PowerSettings, back_by: datetime.da
     ]
     if back_by:
         certificates = {name: result for name, result in results.items() if not isinstance(result, Exception)}
-        objections += procedure.expiry_warnings(certificates, _end_of_day(back_by))
+        objections += expiry_warnings(certificates, _end_of_day(back_by))
     return objections
 
 
@@ -121,9 +123,9 @@ def check_cluster(
     warnings = [*procedure.pending_changes(survey)]
     certificates = check.certificates_by_host(world, survey)
     if back_by:
-        objections += procedure.expiry_warnings(certificates, _end_of_day(back_by))
+        objections += expiry_warnings(certificates, _end_of_day(back_by))
     else:
-        warnings += procedure.expiry_warnings(certificates, procedure.default_expiry_cutoff(time.time()))
+        warnings += expiry_warnings(certificates, default_expiry_cutoff(time.time()))
     kubectl = None
     try:
         connections = [world.connections[host.name] for host in survey.hosts if not host.unreachable]

@@ -15,7 +15,6 @@ from requorum.base.messages.suggestion import suggest
 from requorum.base.runtime.polling import attempts
 from requorum.base.shell.shellwords import quote, repeated
 from requorum.features.power.commands import machines, shutdown_checks
-from requorum.features.power.plans import shutdown
 from requorum.features.power.plans import startup as procedure
 from requorum.features.power.steps import power, uncordon, verify_startup
 from requorum.hosts import machine
@@ -44,6 +43,7 @@ from requorum.runs.support import live_guard
 from requorum.runs.verify import access
 from requorum.survey.evidence.model import STARTUP, Survey
 from requorum.verdict.checks import refusals
+from requorum.verdict.checks.certificates import expiry_warnings
 from requorum.verdict.cluster import shutdown_record
 
 __all__ = [
@@ -317,7 +317,7 @@ def _start(
     warnings = [
         *reasons_of(plan),
         *precheck.clock_warnings,
-        *shutdown.expiry_warnings(check.certificates_by_host(cluster_access, survey), time.time()),
+        *expiry_warnings(check.certificates_by_host(cluster_access, survey), time.time()),
     ]
     warnings += [
         Reason(

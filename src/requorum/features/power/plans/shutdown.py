@@ -1,20 +1,20 @@
 """Check whether an orderly shutdown is safe, plan it, and determine the contents of its shutdown record."""
 
-import datetime
 from collections.abc import Collection, Iterator, Mapping, Sequence
 from dataclasses import replace
 
 from requorum.base.errors import Refused
 from requorum.base.messages.long_lists import abridged, abridged_warnings
 from requorum.base.messages.reasons import Reason, add_warnings, texts, with_warnings
-from requorum.base.shell.shellwords import operand, quote
+from requorum.base.shell.shellwords import quote
 from requorum.plans import outlines, planning
 from requorum.plans.model import Plan, PlanHost, PowerSettings
-from requorum.plans.replace import is_serving_voter, restart_blocker
-from requorum.survey.evidence.model import Certificate, MemberEvidence, Survey
+from requorum.plans.replace import is_serving_voter, restart_warning
+from requorum.runs.support.disk_probe import SPARE_BYTES
+from requorum.survey.evidence.member_state import is_manageable
+from requorum.survey.evidence.model import MemberEvidence, Survey
 from requorum.survey.evidence.shutdown_record import ShutdownRecord
 from requorum.verdict.checks import hidden_data
-from requorum.verdict.checks.certificates import EXPIRES_SOON_DAYS
 from requorum.verdict.cluster import shutdown_record
 from requorum.verdict.cluster.identity import identify_members
 from requorum.verdict.cluster.wal_checks import is_running
@@ -23,14 +23,7 @@ from requorum.verdict.model import Verdict
 CONTROLLERS = ("kube-controller-manager", "kube-scheduler")
 API_SERVERS = ("kube-apiserver",)
 KUBELETS = ("kubelet",)
-SPARE_BYTES = 256 << 20
-"""The disk space to leave free when saving a snapshot, because etcd preallocates two WAL files at startup."""
 SNAPSHOTS_KEPT = 3
-
-
-def is_manageable(member: MemberEvidence) -> bool:
-    """Return whether the survey found the configuration, deployment and paths needed to stop and start the member."""
-    return all((member.known_config, member.known_deployment, member.known_place))
 
 
 def find_risks(survey: Survey, verdict: Verdict, powered_off: Collection[str]) -> Iterator[Reason]:
@@ -82,19 +75,6 @@ def find_risks(survey: Survey, verdict: Verdict, powered_off: Collection[str]) -
     )
 
 
-def restart_warning(member: MemberEvidence, survey: Survey) -> str:
-    """Return a warning with advice if a running member would fail to restart, otherwise an empty string."""
-    if not (reason := restart_blocker(member)):
-        return ""
-    advice = f"run `requorum member replace {operand(member.name)}` to replace it"
-    if len(survey.members) < 3:  # a replacement needs a quorum of other members
-        advice = (
-            "run `requorum shutdown --force` to save a snapshot and stop the cluster, then `requorum recover` to "
-            "rebuild it"
-        )
-    return f"the member is running but would fail to restart ({reason}); {advice}"
-
-
 def check_other_clusters(others: Mapping[str, Sequence[str]], power: PowerSettings) -> tuple[Reason, ...]:
     """Return a warning for each other etcd cluster that may be running on the same hosts.
 
@@ -144,31 +124,6 @@ def has_snapshot_space(member: MemberEvidence) -> bool:
     """Return whether the member's disk has space for a snapshot plus ``SPARE_BYTES``. Return True if that is unknown."""
     db_size = member.readable_db.total_size if member.readable_db else 0
     return member.known_place is None or member.known_place.free >= db_size + SPARE_BYTES
-
-
-def expiry_warnings(certificates: Mapping[str, Sequence[Certificate]], before: float) -> Iterator[Reason]:
-    """Yield warnings for each host's certificates that are unreadable or expire before the Unix time ``before``."""
-    for host, host_certificates in certificates.items():
-        for unread in (certificate for certificate in host_certificates if certificate.fault):
-            text = f"{host}: cannot determine when the certificates in {unread.path} expire: {unread.fault}"
-            yield Reason(code="certificate-expiring", subject=host, text=text)
-        if expiries := sorted(
-            (certificate.not_after, certificate.path)
-            for certificate in host_certificates
-            if not certificate.fault and certificate.not_after < before
-        ):
-            day = datetime.datetime.fromtimestamp(expiries[0][0], datetime.UTC).date()
-            more = f" and {len(expiries) - 1} more" if expiries[1:] else ""
-            yield Reason(
-                code="certificate-expiring",
-                subject=host,
-                text=f"{host}: certificate {expiries[0][1]} is valid only until {day}; renew it{more}",
-            )
-
-
-def default_expiry_cutoff(now: float) -> float:
-    """Return the Unix time that certificate expiry dates are checked against when no outage length is given."""
-    return now + EXPIRES_SOON_DAYS * 86400
 
 
 def pending_changes(survey: Survey) -> Iterator[Reason]:
@@ -250,18 +205,6 @@ def base_plan(
 def _is_learner(member: MemberEvidence) -> bool:
     wal = member.known_log
     return wal is not None and any(wal.member_id in last.learners for last in wal.voter_sets[-1:])
-
-
-def services_stopped_by(plan: Plan) -> tuple[str, ...]:
-    """Return the static pods and units, other than etcd, that the plan stops, each as ``HOST: NAME``."""
-    return tuple(
-        f"{host.name}: {name}"
-        for host in plan.hosts
-        for name in (
-            *(pod.program for pod in host.pods),
-            *(service.unit for service in host.services if service.wanted),
-        )
-    )
 
 
 def shutdown_plan(

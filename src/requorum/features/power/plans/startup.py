@@ -10,6 +10,7 @@ from requorum.base.shell.shellwords import operand
 from requorum.features.power.plans import shutdown
 from requorum.plans import gates, outlines
 from requorum.plans.model import Plan, PlanHost, PlanMember, PowerSettings
+from requorum.survey.evidence.member_state import is_manageable
 from requorum.survey.evidence.model import MANUAL_FENCE_PREFIX, MemberEvidence, Survey, is_power_run
 from requorum.survey.evidence.shutdown_record import ShutdownRecord
 from requorum.verdict import model
@@ -157,7 +158,7 @@ def _blocking_fence(member: MemberEvidence) -> str:
 
 def _join_blocker(survey: Survey, member: MemberEvidence) -> str:
     """Return why a stopped member must not join the live cluster, or an empty string if it can."""
-    if not shutdown.is_manageable(member):
+    if not is_manageable(member):
         return "cannot determine how the member is deployed"
     if fence_owner := _blocking_fence(member):
         return (
@@ -239,10 +240,10 @@ def start_blockers(survey: Survey, names: Collection[str]) -> Iterator[str]:
     ):
         if reason:
             yield f"{reason} ({hint})"
-    if not any(map(shutdown.is_manageable, survey.members)):
+    if not any(map(is_manageable, survey.members)):
         yield "cannot determine how any member is deployed; run `requorum check --ready` for details"
     for member in members:
-        if not shutdown.is_manageable(member):
+        if not is_manageable(member):
             yield f"cannot determine how {member.name} is deployed"
 
 
@@ -261,7 +262,7 @@ def startup_plan(
     The host of a skipped member is left untouched, because starting its kubelet could start the member too.
     """
     record, skipped = shutdown_record.active_record(survey.members), dict(decision.skipped)
-    known = {member.name for member in survey.members if shutdown.is_manageable(member)}
+    known = {member.name for member in survey.members if is_manageable(member)}
     roles = dict.fromkeys(known.intersection(gates.members_with_leader(survey)), "keep") | dict.fromkeys(
         decision.start, "start"
     )

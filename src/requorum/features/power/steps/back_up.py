@@ -10,6 +10,7 @@ from requorum.features.power.steps import power
 from requorum.features.power.steps.power import Outcome
 from requorum.hosts.system import files
 from requorum.plans.model import Plan, PlanMember
+from requorum.runs.state.formats import SHUTDOWN_SNAPSHOT
 from requorum.runs.support import sending
 from requorum.runs.support.context import Context, save_snapshot
 from requorum.runs.support.manual_commands import etcdctl_argv, work_path
@@ -18,11 +19,9 @@ from requorum.runs.verify import prove
 from requorum.survey.evidence.model import SHUTDOWN
 from requorum.survey.readers import data_dir
 
-NAME = "shutdown.db"
-
 
 def runbook_lines(plan: Plan, _: None) -> tuple[Line, ...]:
-    path = work_path(plan, plan.speaker, NAME)
+    path = work_path(plan, plan.speaker, SHUTDOWN_SNAPSHOT)
     return (
         line(*etcdctl_argv((plan.speaker,)), "snapshot", "save", path),
         line("sha256sum", path, note="then copy the snapshot to every host, and compare the checksums"),
@@ -41,7 +40,7 @@ def do(context: Context, _: None) -> Outcome:
 
 def _save_and_distribute(context: Context) -> Outcome:
     owner = context.plan.speaker
-    host, path = context.host(owner), context.work_dir(owner) / NAME
+    host, path = context.host(owner), context.work_dir(owner) / SHUTDOWN_SNAPSHOT
     prove.wait_healthy(context.client_of(owner), context.down_reason)
     save_snapshot(context, context.plan.speaker, path)
     db = host.call(data_dir.read_snapshot, str(path), owner.host, in_full=True).sound_db
@@ -49,7 +48,7 @@ def _save_and_distribute(context: Context) -> Outcome:
         raise RequorumError(
             f"the snapshot from {owner.name} is damaged", hint=f"run `requorum inspect {quote(path)}` for details"
         )
-    copies = [(member, str(context.work_dir(member) / NAME)) for member in context.members]
+    copies = [(member, str(context.work_dir(member) / SHUTDOWN_SNAPSHOT)) for member in context.members]
     sending.send(
         context, owner, str(path), [copy for copy in copies if copy[0] != owner], host.call(files.compute_sha256, path)
     )
@@ -66,7 +65,7 @@ def prune(context: Context, member: PlanMember) -> None:
     """Delete the snapshots of older shutdowns from a member's host, so that nightly shutdowns do not fill its disk."""
     host, work = context.host(member), Path(member.place.work)
     runs = [name for name in host.call(files.list_dir, work) if name.endswith(SHUTDOWN) and name != context.plan.run]
-    earlier = [path for run in runs if host.call(files.check_exists, path := work / run / NAME)]
+    earlier = [path for run in runs if host.call(files.check_exists, path := work / run / SHUTDOWN_SNAPSHOT)]
     for path in earlier[: 1 - SNAPSHOTS_KEPT]:
         host.call(files.remove_created, path)
 

@@ -16,18 +16,17 @@ from requorum.base.shell.shellwords import Line
 from requorum.deployments import kinds
 from requorum.deployments.controlplane import components
 from requorum.deployments.controlplane import manual_commands as service_commands
-from requorum.hosts import machine
 from requorum.hosts.connection import Connection
 from requorum.hosts.parallel import call_with_timeout, parallel_map
 from requorum.hosts.system import commands, processes
 from requorum.plans.model import Plan, PlanHost, PlanMember
 from requorum.runs.kubernetes.kubectl import Kubectl
 from requorum.runs.state.journal import Journal
+from requorum.runs.state.lock import unblock_clients
 from requorum.runs.support.context import Context, member_directories
 from requorum.runs.support.manual_commands import stop_pod
 from requorum.runs.verify import prove
 from requorum.runs.verify.kubernetes import kubectl_for
-from requorum.survey.member.status import port_of
 
 T = TypeVar("T")
 RESERVED_SECONDS = 30.0
@@ -168,9 +167,3 @@ def restarted_error(names: Sequence[str]) -> RequorumError:
         f"etcd restarted unexpectedly on {', '.join(names)}",
         hint=Hint("if a supervisor is restarting etcd, run ", suggest("shutdown", "--hold", "--force"), " to fence it"),
     )
-
-
-def unblock_clients(host: Connection, member: PlanMember) -> None:
-    """Unblock a member's client port if a shutdown blocked it."""
-    if member.deployment.supervised:
-        machine.unblock_clients(host, port_of(member.config.endpoint))

@@ -13,6 +13,7 @@ from requorum.features.power.steps import power
 from requorum.hosts import machine
 from requorum.hosts.parallel import call_with_timeout, parallel_map
 from requorum.plans.model import Plan
+from requorum.runs.state.lock import unblock_clients
 from requorum.runs.support.context import Context, is_running
 from requorum.runs.support.manual_commands import etcdctl_argv
 from requorum.runs.support.step_type import StepType
@@ -82,7 +83,7 @@ def do(context: Context, _: None) -> Quiesced:
     except (RequorumError, OSError) as err:
         if not context.plan.power.force or context.interrupted():
             with contextlib.suppress(RequorumError, OSError):
-                parallel_map(lambda member: power.unblock_clients(context.host(member), member), running)
+                parallel_map(lambda member: unblock_clients(context.host(member), member), running)
             raise
         return add_warnings(
             Quiesced(),

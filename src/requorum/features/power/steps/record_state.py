@@ -9,6 +9,7 @@ from requorum.features.power.steps import back_up, cordon, power, quiesce
 from requorum.hosts.connection import LocalConnection
 from requorum.hosts.parallel import parallel_map
 from requorum.plans.model import Plan
+from requorum.plans.outage import services_stopped_by
 from requorum.runs.state import journal as journals
 from requorum.runs.steps.common import resurvey
 from requorum.runs.support.context import Context
@@ -95,7 +96,7 @@ def _build_record(context: Context, survey: Survey) -> ShutdownRecord:
         disks=disks,
         cordoned=nodes.done,
         cordoned_before=nodes.left,
-        stopped=shutdown.services_stopped_by(plan),
+        stopped=services_stopped_by(plan),
         snapshots=(back_up.STEP.result_in(journal) or power.Outcome()).done,
         held=plan.power.hold or all(member.deployment.fenced_by for member in plan.members),
         doubts=tuple(shutdown.record_caveats(survey, decide(survey))),

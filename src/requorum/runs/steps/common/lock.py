@@ -9,10 +9,10 @@ import msgspec
 from requorum.base.errors import Refused
 from requorum.base.shell.shellwords import Line, Syntax, line
 from requorum.deployments import kinds, kubelet
-from requorum.features.power.steps import power
 from requorum.hosts.system import append_only, files
 from requorum.plans.model import Plan, PlanMember, work_dir_of
 from requorum.runs.state import journal, lock, takeover
+from requorum.runs.state.lock import unblock_clients
 from requorum.runs.steps.common import pin_images
 from requorum.runs.support.context import Context
 from requorum.runs.support.disk_probe import probe_disk, space_needed
@@ -57,7 +57,7 @@ def do(context: Context, member: PlanMember) -> Locked:
     )
     lock.claim_host(host, member)
     if journal.is_run_name(earlier):
-        power.unblock_clients(host, member)
+        unblock_clients(host, member)
         if member.pod_image:
             pin_images.unpin(host, earlier)
         context.journal.record_takeover(earlier, member)

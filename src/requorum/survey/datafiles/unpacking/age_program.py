@@ -11,8 +11,8 @@ import tempfile
 from collections.abc import Iterable, Iterator, Sequence
 from typing import IO
 
-from requorum.features.backups.stores.base import CHUNK_BYTES
 from requorum.hosts.parallel import Task
+from requorum.survey.datafiles.workspace import BLOCK_BYTES
 
 IDLE_SECONDS = 900
 """Long enough for a person to unlock a hardware key, and for the input's own timeouts to expire first."""
@@ -73,7 +73,7 @@ def _read(pipe: IO[bytes]) -> bytes:
         selector.register(pipe, selectors.EVENT_READ)
         if not selector.select(IDLE_SECONDS):
             raise AgeFailed(f"age wrote nothing for {IDLE_SECONDS} seconds; a plugin may be waiting for its device")
-    return os.read(pipe.fileno(), CHUNK_BYTES)
+    return os.read(pipe.fileno(), BLOCK_BYTES)
 
 
 def _feed(pipe: IO[bytes], blocks: Iterable[bytes]) -> None:

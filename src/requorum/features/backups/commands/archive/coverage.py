@@ -2,12 +2,12 @@
 
 from collections.abc import Mapping, Sequence
 
+from requorum.base.serialization.times import format_time
 from requorum.features.backups.archive.gaps import find_gaps
 from requorum.features.backups.archive.layout import Piece
 from requorum.features.backups.reports.backup_list import ArchiveGap, ArchivePeriod, ListedArchive
 from requorum.features.backups.stores.base import Store
 from requorum.features.backups.timelines.history import History
-from requorum.reports.backup_manifest import format_time
 
 
 def describe(pieces: Mapping[Store, Sequence[Piece]], history: History) -> ListedArchive | None:

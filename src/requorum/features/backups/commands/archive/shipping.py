@@ -16,6 +16,7 @@ from dataclasses import dataclass, replace
 
 from requorum.base.errors import RequorumError
 from requorum.base.messages.reasons import Reason
+from requorum.base.serialization.times import format_time, timestamp
 from requorum.etcd import versions
 from requorum.etcd.wal import first_start
 from requorum.etcd.wal.following import Committed, Lacking
@@ -34,7 +35,7 @@ from requorum.features.backups.stores.base import Denied, Store, StoreError, put
 from requorum.features.backups.timelines import recording
 from requorum.features.backups.timelines.continuity import Live
 from requorum.operations.hosts import ClusterAccess
-from requorum.reports.backup_manifest import Manifest, format_time, is_time, timestamp
+from requorum.reports.backup_manifest import Manifest, is_time
 
 BATCH_BYTES = 4 << 20
 _ATTEMPTS = 3

@@ -4,12 +4,12 @@ from collections.abc import Sequence
 from dataclasses import replace
 
 from requorum.features.backups.commands import monitor
-from requorum.features.backups.freshness import BackupFreshness
 from requorum.inventory.inventory import Inventory
 from requorum.operations.health import backup_age
 from requorum.operations.health.check import without_accepted
 from requorum.operations.hosts import ClusterAccess
 from requorum.operations.survey import survey_hosts
+from requorum.reports.backup_freshness import BackupFreshness
 from requorum.verdict.model import Finding
 
 

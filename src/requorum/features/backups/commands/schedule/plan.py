@@ -21,9 +21,9 @@ from requorum.features.backups.commands.schedule.machines import Machine
 from requorum.features.backups.commands.targets import require_valid_settings
 from requorum.features.backups.schedule import environment, node_files, units
 from requorum.features.backups.schedule.units import Job, Paths
-from requorum.features.power.ups import SEARCH_PATH
 from requorum.hosts import launchers
 from requorum.hosts.credentials import Credentials
+from requorum.hosts.launchers import SEARCH_PATH
 from requorum.inventory import owners, signers
 from requorum.inventory.backups import BackupSettings, scheme_of
 from requorum.inventory.fields import CONTROL_CHARS

@@ -23,9 +23,9 @@ import requorum
 from requorum.base.errors import RequorumError
 from requorum.features.backups.commands.schedule.machines import Machine
 from requorum.features.backups.schedule.units import Paths
-from requorum.features.power.ups import SEARCH_PATH
 from requorum.hosts import activity, transfer
 from requorum.hosts.connection import LocalConnection
+from requorum.hosts.launchers import SEARCH_PATH
 from requorum.hosts.system import commands, files
 
 _BUNDLED = sys.prefix == sys.base_prefix and os.path.exists(f"{sys.prefix}/parts.json")
