@@ -1,10 +1,11 @@
 """Generate docs/reference/messages.md from the tables of reason codes and step kinds."""
 
 from collections.abc import Mapping
-from typing import Any
+from typing import Any, get_args
 
 from manual import errors, pages, templates
 from requorum.base.messages import error_codes, warning_codes
+from requorum.plans.model import StepKind
 from requorum.runs.engine import registry
 from requorum.survey.evidence import codes as survey
 from requorum.verdict import codes as verdict
@@ -81,7 +82,7 @@ def page() -> pages.Page:
             for code, meaning in sorted(meanings.items())
         ]
         blocks += [f"## {title}", fields, pages.table(("Code", "Meaning"), rows)]
-    steps = [(f"`{kind}`", pages.to_markdown(step.description)) for kind, step in sorted(registry.TYPES.items())]
+    steps = [(f"`{kind}`", pages.to_markdown(registry.TYPES[kind].description)) for kind in sorted(get_args(StepKind))]
     blocks += [_STEP_KINDS, pages.table(("Kind", "What the step does"), steps)]
     return "reference/messages.md", pages.join(*blocks)
 

@@ -31,9 +31,9 @@ OUTLINES = {
 
 
 def test_each_step_kind_has_one_complete_type_in_its_own_module() -> None:
-    assert set(registry.TYPES) == KINDS
-    assert len({step_type.do.__module__ for step_type in registry.TYPES.values()}) == len(KINDS)
-    for kind, step_type in registry.TYPES.items():
+    types = {kind: registry.TYPES[kind] for kind in KINDS}
+    assert len({step_type.do.__module__ for step_type in types.values()}) == len(KINDS)
+    for kind, step_type in types.items():
         assert step_type.kind == kind
         assert step_type.description
         assert not step_type.description.endswith(".")

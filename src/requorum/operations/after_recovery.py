@@ -12,13 +12,13 @@ from dataclasses import dataclass, replace
 from pathlib import Path
 from typing import TypeVar, cast
 
+from requorum.base import interfaces
 from requorum.base.errors import RequorumError, UsageError
 from requorum.base.messages.hint import Hint
 from requorum.base.messages.reasons import Reason, add_warnings, reasons_of
 from requorum.base.messages.suggestion import suggest
 from requorum.base.messages.warning_codes import WarningCode
 from requorum.base.runtime.polling import attempts
-from requorum.features.backups.for_runs import other_hosts
 from requorum.hosts import hook_process, interrupts
 from requorum.hosts.connection import Connections
 from requorum.inventory import find
@@ -60,7 +60,9 @@ def run_and_report(report: R, at: HostSelection, operator: Operator, *, planned_
             report = replace(report, backup=after_run.back_up(plan, inventory, at))
         report = add_warnings(report, *after_run.record_move(plan, inventory, at))
         if plan.is_drill and (began := parse_time(plan.made)):  # the time includes the interruption
-            report = replace(report, drill=other_hosts.drill_result(report, plan, time.time() - began.timestamp()))
+            report = replace(
+                report, drill=interfaces.backups.drill_result(report, plan, time.time() - began.timestamp())
+            )
     return _run_hooks(report, at, operator, planned_now=planned_now)
 
 

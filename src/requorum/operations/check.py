@@ -6,11 +6,9 @@ import time
 from collections.abc import Iterator, Sequence
 from dataclasses import dataclass, replace
 
+from requorum.base import interfaces
 from requorum.base.errors import RequorumError
 from requorum.base.messages.phrases import join_names
-from requorum.features.backups.commands import monitor, v2_keys
-from requorum.features.backups.reading.stored import StoredBackups
-from requorum.features.power import ups
 from requorum.hosts import launchers
 from requorum.hosts.connection import LocalConnection
 from requorum.hosts.parallel import Task, parallel_map
@@ -84,7 +82,7 @@ def examine(world: ClusterAccess, answers: Answers) -> tuple[CheckResult, Situat
     survey = replace(survey, stores=replace(survey.stores, missed=stored.missed, failures=stored.failures))
     survey = replace(survey, stores=replace(survey.stores, timelines=stored.timelines))
     assessment = surveys.assess(survey, answers.choices.seen_revision)
-    backups = Task(lambda: monitor.read_stores(world, assessment.survey), daemon=True)
+    backups = Task(lambda: interfaces.backups.read_stores(world, assessment.survey), daemon=True)
     proof, fault, level, differ = compare_members(world, assessment.survey)
     blockers = Blockers(world, assessment)
     report = checks.evaluate(
@@ -96,14 +94,14 @@ def examine(world: ClusterAccess, answers: Answers) -> tuple[CheckResult, Situat
         world.inventory.accepted,
         [
             *_blocker_findings(blockers),
-            *ups.findings(world, assessment),
+            *interfaces.power.ups_findings(world, assessment),
             *cron.findings(),
             *_hook_findings(world),
             *_absent_store_findings(stored, backups.result()),
             *_timer_findings(world, assessment.survey),
             *_trend_findings(world, assessment.survey, proof),
             *_memory_findings(world, assessment.survey),
-            *v2_keys.findings(world, assessment.survey),
+            *interfaces.backups.v2_key_findings(world, assessment.survey),
             *_kubernetes_certificates(world, assessment.survey),
         ],
         differ,
@@ -121,7 +119,11 @@ def _stored_backups(access: ClusterAccess, survey: Survey) -> StoreEvidence:
     if not search.stores:
         return StoreEvidence()
     disks = Disks.of(survey.members)
-    return StoredBackups(search, files_of(access.connections), refresh=True).seen_from(disks).evidence(disks)
+    return (
+        interfaces.stores.StoredBackups(search, files_of(access.connections), refresh=True)
+        .seen_from(disks)
+        .evidence(disks)
+    )
 
 
 def _absent_store_findings(stored: StoreEvidence, backups: BackupFreshness | None) -> Iterator[Finding]:
@@ -139,9 +141,9 @@ def _timer_findings(access: ClusterAccess, survey: Survey) -> Iterator[Finding]:
     """Report the installed backup timers that are stopped or failing."""
     if not access.inventory.backups.every:
         return
-    from requorum.features.backups.commands.schedule import status  # slow to import
-
-    for obstacle in status.obstacles(access, {member.host for member in survey.members if member.reachable}):
+    for obstacle in interfaces.backups.schedule_obstacles(
+        access, {member.host for member in survey.members if member.reachable}
+    ):
         text = f"the next scheduled backup may fail: {obstacle}"
         yield Finding(code="backup-would-fail", level="warning", subject="cluster", text=text, name="backup")
 

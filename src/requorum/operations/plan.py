@@ -8,6 +8,7 @@ from pathlib import Path
 
 import msgspec
 
+from requorum.base import interfaces
 from requorum.base.errors import Refused, RequorumError, UsageError
 from requorum.base.messages.hint import Hint, join_hints
 from requorum.base.messages.reasons import add_warnings
@@ -15,7 +16,6 @@ from requorum.base.messages.suggestion import suggest
 from requorum.base.shell.shellwords import quote
 from requorum.base.user_input.output_files import exists_error, require_new_file
 from requorum.deployments import kinds
-from requorum.features.backups.for_runs import expected_encryption
 from requorum.hosts.system import files
 from requorum.operations import recovery_stores
 from requorum.operations import survey as surveys
@@ -252,17 +252,14 @@ def with_key_files(
         if replace_roots:
             raise UsageError("--replace-keys needs the backups' private key", hint="add `--identity FILE`")
         return judged, key_files.Repairs()
-    from requorum.features.backups.for_runs import saved_keys  # these are slow to import
-    from requorum.features.backups.reading.stored import StoredBackups
-
-    repairs = saved_keys.find(
+    repairs = interfaces.backups.find_saved_keys(
         data, survey, search, without, restoring=restoring, restored=restored, replace_roots=replace_roots
     )
     if not repairs.files:
         return judged, repairs
     if not survey.stores.searched:  # the run's own survey will list the stores
         disks = Disks.of(survey.members)
-        survey = replace(survey, stores=StoredBackups(search, data).seen_from(disks).evidence(disks))
+        survey = replace(survey, stores=interfaces.stores.StoredBackups(search, data).seen_from(disks).evidence(disks))
     return surveys.assess(key_files.without_repaired(survey, repairs.files), survey.seen_revision), repairs
 
 
@@ -270,7 +267,8 @@ def complete(world: ClusterAccess, judged: SurveyAndVerdict, plan: Plan) -> Plan
     """Add the hooks and the manual commands to a new plan. Raises RequorumError if a disk lacks the space for it."""
     listed = sum("etcd" in host.roles for host in world.inventory.hosts)
     stored_backups.require_hosts_listed(judged.survey, judged.verdict, plan, listed)
-    plan = add_warnings(plan, *expected_encryption.of_plan(world, judged.survey, plan))
+    if world.inventory.backups.recipients:
+        plan = add_warnings(plan, *interfaces.backups.encryption_warnings(world, judged.survey, plan))
     plan = plan if plan.is_drill else journal.with_hooks(plan, world.inventory)
     disk_probe.require_space(plan, judged.survey)
     plan = lost_writes.add_to(plan, judged.survey, files_of(world.connections))

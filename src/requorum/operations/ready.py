@@ -10,13 +10,13 @@ from pathlib import Path
 
 import msgspec
 
+from requorum.base import interfaces
 from requorum.base.errors import RequorumError
 from requorum.base.runtime.state import state_directory
 from requorum.base.serialization import decoding
 from requorum.base.shell.shellwords import quote
 from requorum.deployments import kinds, kubelet, surroundings
 from requorum.deployments.workload.driver import NotPaused
-from requorum.features.backups.commands import monitor, restore_time
 from requorum.hosts.connection import SUDO_UNRESOLVED, Connection
 from requorum.hosts.parallel import parallel_map
 from requorum.hosts.ssh import client
@@ -79,7 +79,7 @@ def check_ready(world: ClusterAccess, *, powered_off: Sequence[str] = ()) -> Rea
     if problem := access.check_on_disk(survey, world.connections):
         findings.append(readiness.credentials_finding(problem))
     findings += readiness.cluster_findings(survey, verdict, plans.expand_powered_off(world, survey, powered_off))
-    backups = monitor.read_stores(world, survey)
+    backups = interfaces.backups.read_stores(world, survey)
     findings += backup_age.findings(backups)
     findings, accepted = check.without_accepted(findings, world.inventory.accepted)
     all_known = bool(members) and len(members) == len(survey.members) and not verdict.unsurveyed
@@ -98,7 +98,7 @@ def check_ready(world: ClusterAccess, *, powered_off: Sequence[str] = ()) -> Rea
         findings=tuple(findings),
         accepted=accepted,
         seconds=outage.estimate_seconds(list(members.values())) if members else 0,
-        restore=restore_time.estimate(backups.stores, pods=pods) if backups else None,
+        restore=interfaces.backups.estimate_restore(backups.stores, pods=pods) if backups else None,
         losses=readiness.loss_by_disaster(survey, verdict, backups) if members else {},
         runbook=manual_recovery.runbook(
             list(members.values()), survey.hosts, run, auth_enabled=user_store(survey).enabled

@@ -4,6 +4,7 @@ from collections.abc import Sequence
 from dataclasses import replace
 from pathlib import Path
 
+from requorum.base import interfaces
 from requorum.base.errors import Refused, Unreachable, UsageError
 from requorum.deployments.distributions import detect
 from requorum.hosts.etcd_programs.binaries import Binaries
@@ -263,14 +264,10 @@ def survey_hosts(
 
 def _resolve_backup(access: ClusterAccess, name: str) -> str:
     """Return the ``NAME/ID`` of a stored backup. A full one is kept, so that a survey can report why it is missing."""
-    from requorum.features.backups.reading import (
-        backup_names,  # imported late, because few surveys name a stored backup
-    )
-
     if origin_of(name) == "stored-backup":
         return name
     search = recovery_stores.search_to_name(access.inventory, access.where.stores)
-    named = backup_names.resolve(files_of(access.connections), search, name)
+    named = interfaces.stores.resolve_name(files_of(access.connections), search, name)
     for caveat in named.caveats:
         access.where.tell(f"warning: {caveat.text}")
     return named.path

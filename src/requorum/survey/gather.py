@@ -7,9 +7,10 @@ import time
 from collections.abc import Callable, Sequence
 from functools import partial
 from pathlib import Path
-from typing import TYPE_CHECKING, Any
+from typing import Any
 from urllib.parse import urlsplit
 
+from requorum.base import interfaces
 from requorum.base.errors import RequorumError, Unreachable, UsageError
 from requorum.base.shell.shellwords import quote
 from requorum.deployments import kinds, name_resolution, surroundings
@@ -62,9 +63,6 @@ from requorum.survey.snapshots.candidates import BackupReader
 from requorum.survey.snapshots.disks import Disks
 from requorum.survey.snapshots.selection import Selection
 from requorum.survey.snapshots.supplied import Supplied, expand_supplied
-
-if TYPE_CHECKING:
-    from requorum.features.backups.reading.stored import StoredBackups
 
 MAX_PARALLEL_READS = 40
 
@@ -153,14 +151,12 @@ def _read_again_while_starting(
     return members
 
 
-def _list_stores(search: StoreSearch | None, files: DataFiles, *, refresh: bool) -> "StoredBackups | None":
+def _list_stores(
+    search: StoreSearch | None, files: DataFiles, *, refresh: bool
+) -> "interfaces.stores.StoredBackups | None":
     if search is None or not (search.stores or search.problem):
         return None
-    from requorum.features.backups.reading.stored import (
-        StoredBackups,  # imported late, because many surveys have no store
-    )
-
-    return StoredBackups(search, files, refresh=refresh and search.automatic)
+    return interfaces.stores.StoredBackups(search, files, refresh=refresh and search.automatic)
 
 
 def _looks_like_an_inventory(path: Path) -> bool:

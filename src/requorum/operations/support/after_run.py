@@ -6,18 +6,18 @@ reported without changing the exit code. Nothing is pruned.
 """
 
 import contextlib
-import functools
 from collections.abc import Collection
 from dataclasses import replace
 
+from requorum.base import interfaces
 from requorum.base.errors import RequorumError
-from requorum.base.messages.reasons import Reason, add_warnings
+from requorum.base.messages.reasons import Reason
 from requorum.base.shell import shellwords
 from requorum.hosts import interrupts
 from requorum.hosts.connection import Connections
 from requorum.inventory.inventory import Inventory
 from requorum.operations import hosts, recovery_stores
-from requorum.operations.hosts import ClusterAccess, HostSelection
+from requorum.operations.hosts import HostSelection
 from requorum.plans import purposes
 from requorum.plans.model import Plan
 from requorum.reports.backup_create import BackupCreate, BackupFailure
@@ -51,7 +51,7 @@ def back_up(
     """
     try:
         interrupts.check()
-        report = _create(plan, inventory, at, failed, at_once=at_once)
+        report = interfaces.backups.back_up(plan, inventory, at, failed, at_once=at_once)
     except (RequorumError, OSError, KeyboardInterrupt) as err:
         error = err if isinstance(err, RequorumError) else RequorumError(str(err) or "interrupted")
         failure = BackupFailure(code=error.code, message=error.message, hint=error.hint, exit_code=error.exit_code)
@@ -91,28 +91,6 @@ def record_move(plan: Plan, inventory: Inventory | None, at: HostSelection) -> l
     return warnings
 
 
-def _record(
-    journal: journals.Journal, inventory: Inventory | None, at: HostSelection, connections: Connections | None
-) -> list[tuple[str, str]]:
-    """Add a run's records to the inventory's stores and to those that it read. Return each failure's URL and cause."""
-    from requorum.features.backups.commands import own_runs
-    from requorum.features.backups.reading.stores import Client
-    from requorum.features.backups.timelines import recording  # these are slow to import
-
-    plan, failures = journal.plan, {}
-    own = recovery_stores.search_for(inventory, at.stores) if inventory else None
-    searches = [search for search in (own, plan.stores) if search]
-    for name in dict.fromkeys(search.name for search in searches) if plan.source else ():
-        record = functools.partial(recording.record_runs, cluster=name, runs=[own_runs.run_of(journal)])
-        for settings in dict.fromkeys(store for search in searches for store in search.stores):
-            client = Client(settings, connections)
-            if client.listing(name).entries:
-                client.ask(record)
-            if client.problem:
-                failures[settings.url] = client.problem
-    return [*failures.items()]
-
-
 def suggest(plan: Plan, at: HostSelection) -> None:
     """Suggest a backup to an operator who has no inventory at hand, if the run searched any configured store."""
     if plan.is_drill:
@@ -121,28 +99,12 @@ def suggest(plan: Plan, at: HostSelection) -> None:
         at.tell("note: no backup was taken, because no inventory was given; run `requorum backup create -i INVENTORY`")
 
 
-def _create(
-    plan: Plan, inventory: Inventory, at: HostSelection, failed: Collection[str], *, at_once: bool
-) -> BackupCreate:
-    from requorum.features.backups.commands.create import CreateOptions, create  # slow to import
-
-    absent = {*plan.powered_off, *journals.load(plan.run).left_out}
-    absent |= {member.host for member in plan.members} - {member.host for member in plan.started}
-    present = tuple(host for host in inventory.hosts if host.name not in absent)
-    at.tell("backing up the cluster")
-    with hosts.connect({host.name: host.address for host in present}, replace(at, wait=0)) as connections:
-        # Creating a directory that is only unmounted would hide its absence from the next recovery.
-        probe = files_of(connections).stores([store for store in inventory.backups.stores if store.url not in failed])
-        probe.paths(inventory.backup_name)
-        left_out = sorted({*failed, *probe.unavailable})
-        problem = f"cannot read the backup store {', '.join(left_out)}"
-        if not (stores := tuple(store for store in inventory.backups.stores if store.url not in left_out)):
-            raise RequorumError(problem, code="store-failed")
-        # The heartbeat tells a monitor that the schedule works, which this backup does not show.
-        inventory = replace(inventory, hosts=present, backups=replace(inventory.backups, stores=stores, heartbeat=()))
-        binaries = hosts.binaries_for_plan(plan, at)
-        where = replace(at, ignored_checks=(*at.ignored_checks, *plan.ignored_checks))  # `resume` has only the plan's
-        access = ClusterAccess(inventory=inventory, connections=connections, programs=binaries, where=where)
-        report = create(access, CreateOptions(), by_run=at_once)
-    warning = Reason(code="backup-not-stored", text=f"{problem}, so it has no copy of the new backup")
-    return add_warnings(report, warning) if left_out else report
+def _record(
+    journal: journals.Journal, inventory: Inventory | None, at: HostSelection, connections: Connections | None
+) -> list[tuple[str, str]]:
+    """Add a run's records to the inventory's stores and to those that it read. Return each failure's URL and cause."""
+    own = recovery_stores.search_for(inventory, at.stores) if inventory else None
+    searches = [search for search in (own, journal.plan.stores) if search]
+    if not (journal.plan.source and any(search.stores for search in searches)):
+        return []
+    return interfaces.backups.record_run(journal, searches, connections)

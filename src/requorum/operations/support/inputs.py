@@ -9,6 +9,7 @@ from functools import cached_property
 from pathlib import Path
 from typing import TypeVar, cast
 
+from requorum.base import interfaces
 from requorum.base.errors import Refused, RequorumError, UsageError
 from requorum.base.messages.long_lists import abridged
 from requorum.base.messages.reasons import Reason
@@ -108,11 +109,9 @@ class NamedInputs:
                 raise UsageError(f"{text}: unknown host", hint=f"known hosts: {', '.join(names)}")
             return Location("", location.path) if self.files.host(location.host).local else location
         if is_backup_name(text):
-            from requorum.features.backups.reading import backup_names  # slow to import
-
             inventory = self.cluster.inventory if self.cluster else None
             search = recovery_stores.search_to_name(inventory, self.where.stores, self.where.cluster)
-            named = backup_names.resolve(self.files, search, text)
+            named = interfaces.stores.resolve_name(self.files, search, text)
             self.caveats += named.caveats
             self.used_stores = True
             if text.rpartition("/")[2] == "latest":

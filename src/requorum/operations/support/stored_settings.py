@@ -6,11 +6,10 @@ from pathlib import Path
 
 import yaml
 
+from requorum.base import interfaces
 from requorum.base.errors import RequorumError
 from requorum.base.serialization import yaml_writer
 from requorum.etcd.faults import EtcdFileError
-from requorum.features.objects.catalog import Catalog
-from requorum.features.objects.history import reading
 from requorum.survey.datafiles.files import DataFiles
 from requorum.survey.evidence.model import MemberEvidence, Survey
 from requorum.survey.kubernetes.fields import Object, entries, mapping, text
@@ -28,22 +27,22 @@ class StoredSettings:
         self._files = files
         members = [it for it in survey.members if it.known_log is None or it.known_log.cluster_id == cluster_id]
         self._unread = sorted(members, key=lambda member: member.known_log.last if member.known_log else (0, 0))
-        self._catalogs: list[Catalog] = []
+        self._catalogs: list[interfaces.objects.Catalog] = []
 
-    def _each_catalog(self) -> Iterator[Catalog]:
+    def _each_catalog(self) -> Iterator["interfaces.objects.Catalog"]:
         yield from self._catalogs
         while self._unread:
             if catalog := self._read(self._unread.pop()):
                 self._catalogs.append(catalog)
                 yield catalog
 
-    def _read(self, member: MemberEvidence) -> Catalog | None:
+    def _read(self, member: MemberEvidence) -> "interfaces.objects.Catalog | None":
         with contextlib.suppress(EtcdFileError, RequorumError, OSError):
             host = self._files.host(member.host)
             directories = (member.data_dir,) if member.data_dir else locating.search_data_dirs(host)
             if len(directories) == 1:  # of several, none is known to be the member's
-                found = reading.files_of_path(self._files, host, Path(directories[0]))
-                return Catalog(reading.read_files(found, past=False))
+                found = interfaces.objects.files_of_path(self._files, host, Path(directories[0]))
+                return interfaces.objects.Catalog(interfaces.objects.read_files(found, past=False))
         return None
 
     def find(self, resource: str, name: str) -> Object:

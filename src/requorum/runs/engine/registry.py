@@ -1,117 +1,62 @@
-"""Map each step kind to its implementation."""
+"""Map each step kind to its implementation. A step's module is imported when a plan first needs it."""
 
+import importlib
 from typing import Any
 
-from requorum.features.power.steps import (
-    back_up,
-    cordon,
-    drain,
-    quiesce,
-    record_state,
-    start_etcd,
-    stop_apiservers,
-    stop_controllers,
-    stop_etcd,
-    stop_kubelets,
-    uncordon,
-    verify_startup,
-    wait_for_workloads,
-)
+from requorum.base import interfaces
 from requorum.plans.model import Step, StepKind
 from requorum.runs.state.journal import Journal
-from requorum.runs.steps import hand_back
-from requorum.runs.steps.common import (
-    begin_snapshot,
-    configure,
-    confirm,
-    copy_binaries,
-    fence,
-    finish_snapshot,
-    lock,
-    pin_images,
-    preflight,
-    put_back_keys,
-    resurvey,
-    set_aside,
-    start,
-    start_services,
-    stop_services,
-    unlock,
-    unpin_images,
-    verify,
-    wait_for_leader,
-)
-from requorum.runs.steps.repair import (
-    change_address,
-    renew_certificates,
-    repair_files,
-    update_cluster,
-    update_peer_urls,
-)
-from requorum.runs.steps.replace import add_learner, promote, rejoin, remove_member
-from requorum.runs.steps.restore import (
-    build_snapshot,
-    compare_dbs,
-    copy_aside,
-    distribute,
-    drop_leased_keys,
-    install,
-    stage,
-)
 from requorum.runs.support.step_type import StepType
 
-_ALL: tuple[StepType[Any, Any], ...] = (
-    lock.STEP,
-    pin_images.STEP,
-    stop_services.STEP,
-    fence.STEP,
-    put_back_keys.STEP,
-    change_address.STEP,
-    renew_certificates.STEP,
-    repair_files.STEP,
-    copy_binaries.STEP,
-    resurvey.STEP,
-    copy_aside.STEP,
-    build_snapshot.STEP,
-    stage.STEP,
-    distribute.STEP,
-    compare_dbs.STEP,
-    drop_leased_keys.STEP,
-    preflight.STEP,
-    confirm.STEP,
-    set_aside.STEP,
-    install.STEP,
-    remove_member.STEP,
-    add_learner.STEP,
-    configure.STEP,
-    start.STEP,
-    wait_for_leader.STEP,
-    update_peer_urls.STEP,
-    promote.STEP,
-    verify.STEP,
-    begin_snapshot.STEP,
-    start_services.STEP,
-    finish_snapshot.STEP,
-    rejoin.STEP,
-    update_cluster.STEP,
-    hand_back.STEP,
-    unpin_images.STEP,
-    unlock.STEP,
-    back_up.STEP,
-    cordon.STEP,
-    drain.STEP,
-    stop_controllers.STEP,
-    stop_apiservers.STEP,
-    stop_kubelets.STEP,
-    quiesce.STEP,
-    stop_etcd.STEP,
-    record_state.STEP,
-    start_etcd.STEP,
-    verify_startup.STEP,
-    uncordon.STEP,
-    wait_for_workloads.STEP,
-)
-TYPES: dict[StepKind, StepType[Any, Any]] = {step_type.kind: step_type for step_type in _ALL}
+_MODULES: dict[StepKind, str] = {
+    "lock": "runs.steps.common.lock",
+    "pin images": "runs.steps.common.pin_images",
+    "stop services": "runs.steps.common.stop_services",
+    "fence": "runs.steps.common.fence",
+    "put back keys": "runs.steps.common.put_back_keys",
+    "change address": "runs.steps.repair.change_address",
+    "renew certificates": "runs.steps.repair.renew_certificates",
+    "repair files": "runs.steps.repair.repair_files",
+    "bring tools": "runs.steps.common.copy_binaries",
+    "look again": "runs.steps.common.resurvey",
+    "copy aside": "runs.steps.restore.copy_aside",
+    "build source": "runs.steps.restore.build_snapshot",
+    "restore beside": "runs.steps.restore.stage",
+    "ship": "runs.steps.restore.distribute",
+    "compare dbs": "runs.steps.restore.compare_dbs",
+    "drop leased keys": "runs.steps.restore.drop_leased_keys",
+    "preflight": "runs.steps.common.preflight",
+    "the operator's word": "runs.steps.common.confirm",
+    "set aside": "runs.steps.common.set_aside",
+    "move in": "runs.steps.restore.install",
+    "remove member": "runs.steps.replace.remove_member",
+    "add learner": "runs.steps.replace.add_learner",
+    "configure": "runs.steps.common.configure",
+    "start": "runs.steps.common.start",
+    "wait for a leader": "runs.steps.common.wait_for_leader",
+    "update peer urls": "runs.steps.repair.update_peer_urls",
+    "promote": "runs.steps.replace.promote",
+    "prove": "runs.steps.common.verify",
+    "save snapshot": "runs.steps.common.begin_snapshot",
+    "start services": "runs.steps.common.start_services",
+    "finish snapshot": "runs.steps.common.finish_snapshot",
+    "join anew": "runs.steps.replace.rejoin",
+    "update cluster": "runs.steps.repair.update_cluster",
+    "hand back": "runs.steps.hand_back",
+    "unpin images": "runs.steps.common.unpin_images",
+    "unlock": "runs.steps.common.unlock",
+}
+
+
+class _Types(dict[StepKind, StepType[Any, Any]]):
+    def __missing__(self, kind: StepKind) -> StepType[Any, Any]:
+        module = _MODULES.get(kind) or interfaces.power.STEPS[kind]
+        self[kind] = importlib.import_module(f"requorum.{module}").STEP
+        return self[kind]
+
+
+TYPES = _Types()
+"""The implementation of each kind. Iterating gives only those that have been used."""
 
 
 def type_of(step: Step) -> StepType[Any, Any]:

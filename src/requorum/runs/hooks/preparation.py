@@ -6,12 +6,12 @@ The API servers must be ready or, without Kubernetes, etcd must respond.
 import re
 from dataclasses import dataclass
 
+from requorum.base import interfaces
 from requorum.base.errors import RequorumError
 from requorum.base.messages.reasons import reasons_of
 from requorum.base.messages.warning_codes import WarningCode
 from requorum.deployments.controlplane import components, readiness
 from requorum.deployments.controlplane.programs import API_SERVER
-from requorum.features.power.steps import verify_startup
 from requorum.hosts.connection import Connection, Connections
 from requorum.hosts.parallel import parallel_map
 from requorum.hosts.system import net
@@ -99,7 +99,7 @@ def environment(journal: Journal, hook: str) -> dict[str, str]:
     ``hook``, so the prefix ``REQUORUM_HOOK_`` cannot set an option by accident.
     """
     plan = journal.plan
-    startup_check = verify_startup.STEP.result_in(journal)
+    startup_check = interfaces.power.VERIFY_STARTUP.result_in(journal) if plan.switches else None
     proof = startup_check.proof if startup_check else verify.STEP.result_in(journal)
     loss, lost_max = _loss(journal)
     facts = {

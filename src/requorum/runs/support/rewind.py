@@ -2,12 +2,12 @@
 
 from pathlib import Path
 
+from requorum.base import interfaces
 from requorum.base.errors import Refused, RequorumError
 from requorum.base.messages.hint import Hint
 from requorum.base.messages.suggestion import suggest
 from requorum.etcd.faults import EtcdFileError
 from requorum.etcd.mvcc import rewind
-from requorum.features.objects.rewind.finder import Finder, out_of_reach
 from requorum.hosts import transfer
 from requorum.hosts.connection import LocalConnection
 from requorum.hosts.system import files
@@ -23,17 +23,17 @@ from requorum.survey.snapshots import archives
 from requorum.verdict.model import Verdict
 
 
-def require_route(finder: Finder, verdict: Verdict, location: str) -> Route:
+def require_route(finder: "interfaces.objects.Finder", verdict: Verdict, location: str) -> Route:
     """Return the route from the snapshot at ``location`` or, if that is empty, from the members. Raises Refused."""
     snapshot = restore.usable_snapshot(finder.survey, verdict, location) if location else None
     route = finder.from_snapshot(snapshot, named=True) if snapshot else finder.from_members()
     if route is None:
-        raise out_of_reach(finder, location, snapshot.sound_db if snapshot else None)
+        raise interfaces.objects.out_of_reach(finder, location, snapshot.sound_db if snapshot else None)
     return route
 
 
 def require_archived_route(
-    finder: Finder, verdict: Verdict, backup: str, index: int, *, partial: bool = False
+    finder: "interfaces.objects.Finder", verdict: Verdict, backup: str, index: int, *, partial: bool = False
 ) -> tuple[Route, ArchivedWal]:
     """Return the route from a stored backup to an entry of the WAL archive. Raises RequorumError.
 

@@ -2,6 +2,7 @@
 
 from dataclasses import replace
 
+from requorum.base import interfaces
 from requorum.survey.datafiles.files import DataFiles
 from requorum.survey.evidence import source_ids
 from requorum.survey.evidence.bases import list_damaged
@@ -16,6 +17,4 @@ def with_salvaged_dbs(survey: Survey, files: DataFiles, source: str) -> Survey:
         return survey
     if not (holders := salvages.worth_salvaging(survey, decide(survey), source)):
         return survey
-    from requorum.features.salvage import salvaging  # imported late, because few surveys need it
-
-    return replace(survey, salvaged=salvaging.salvage_all(survey, holders, files))
+    return replace(survey, salvaged=interfaces.salvage.salvage_all(survey, holders, files))

@@ -8,8 +8,8 @@ import contextlib
 from collections.abc import Callable, Generator, Iterable, Iterator, Sequence
 from dataclasses import dataclass, replace
 from functools import partial
-from typing import TYPE_CHECKING
 
+from requorum.base import interfaces
 from requorum.base.errors import RequorumError
 from requorum.etcd.faults import EtcdFileError
 from requorum.etcd.messages import Entry
@@ -25,9 +25,6 @@ from requorum.survey.evidence.model import IndexRange, MergedWal, ReplayResult, 
 from requorum.survey.evidence.ranges import count, union, within
 from requorum.survey.evidence.wal_timeline import Disk
 from requorum.survey.readers import data_dir, wal
-
-if TYPE_CHECKING:
-    from requorum.features.backups.reading.archived_log import ArchiveConnection
 
 BATCH_BYTES = 8 << 20
 """The number of bytes of entries to request in one call."""
@@ -89,7 +86,9 @@ def predict(
     )
 
 
-def own_archive(db: str, slices: Sequence[WalSlice], locate_wal: WalLocator) -> "ArchiveConnection | None":
+def own_archive(
+    db: str, slices: Sequence[WalSlice], locate_wal: WalLocator
+) -> "interfaces.stores.ArchiveConnection | None":
     """Return the archive of the stored backup ``db``, if it supplies every entry. Neither of the two can change."""
     if len({part.member for part in slices}) != 1 or not has_archived(slices):
         return None

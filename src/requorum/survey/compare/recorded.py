@@ -4,23 +4,22 @@ The temporary etcd must reach the recorded revision before any data is moved.
 """
 
 from collections.abc import Sequence
-from typing import TYPE_CHECKING
 
+from requorum.base import interfaces
 from requorum.etcd.replay import requests
 from requorum.survey.evidence.merge_plan import MergePlan
 from requorum.survey.evidence.model import IndexRange, MemberEvidence, ReplayResult
 from requorum.survey.evidence.ranges import count, within
 from requorum.survey.evidence.wal_timeline import Disk
 
-if TYPE_CHECKING:
-    from requorum.features.backups.reading.archived_log import ArchiveConnection
-
 QUICK_ENTRIES = 20_000
 """The number of entries whose simulation takes about a second."""
 BUSY_DOUBT = "the result is an upper bound: the cluster committed more entries while the archiver read the last ones"
 
 
-def result_of(plan: MergePlan, archive: "ArchiveConnection", disks: Sequence[Disk]) -> ReplayResult | None:
+def result_of(
+    plan: MergePlan, archive: "interfaces.stores.ArchiveConnection", disks: Sequence[Disk]
+) -> ReplayResult | None:
     """Return the recorded result of replaying an archive onto its own backup, or None if it must be simulated."""
     assert plan.base
     db, bounds = plan.base.db, archive.found.reached(plan.to_index)

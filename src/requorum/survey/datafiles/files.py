@@ -16,8 +16,9 @@ import weakref
 from collections.abc import Iterator, Mapping, Sequence
 from dataclasses import dataclass, field, replace
 from pathlib import Path
-from typing import TYPE_CHECKING, Self
+from typing import TYPE_CHECKING, Self, cast
 
+from requorum.base import interfaces
 from requorum.base.errors import RequorumError, UsageError
 from requorum.etcd.wal import waldir
 from requorum.hosts import activity
@@ -32,12 +33,7 @@ from requorum.survey.datafiles.unpacking import names
 from requorum.survey.datafiles.workspace import UnpackedConnection, Workspace
 
 if TYPE_CHECKING:
-    from requorum.features.backups.catalog import StoredBackup
-    from requorum.features.backups.host_archive import Saved
-    from requorum.features.backups.reading.archived_log import ArchiveConnection
-    from requorum.features.backups.reading.stores import Client, Stores
     from requorum.inventory.backups import Signing, StoreSettings
-    from requorum.reports.backup_manifest import BackupFile
     from requorum.survey.datafiles.unpacking.backup import Content
 
 MAX_UNPACKING = 4
@@ -74,10 +70,10 @@ class DataFiles:
         self.trusts_records = True
         self._mirrors: Mapping[str, Mirror] = {}
         self._backups: dict[tuple[str, str], _Backup] = {}
-        self._clients: dict[StoreSettings, Client] = {}
+        self._clients: dict[StoreSettings, interfaces.stores.Client] = {}
         self._signing: Signing | None = None
         self._salvaged: dict[str, str] = {}
-        self._secrets: dict[str, dict[str, Saved]] = {}
+        self._secrets: dict[str, dict[str, interfaces.stores.Saved]] = {}
         self._opening_secrets = threading.Lock()
         self._originals: dict[str, str] = {}
         self._copies = Copies()
@@ -134,17 +130,17 @@ class DataFiles:
             return LocalConnection()
         return self.connections[name]
 
-    def stores(self, settings: "Sequence[StoreSettings]", *, refresh: bool = False) -> "Stores":
+    def stores(self, settings: "Sequence[StoreSettings]", *, refresh: bool = False) -> "interfaces.stores.Stores":
         """Return some stores, and download from them from now on. With ``refresh``, they are listed again."""
-        from requorum.features.backups.reading.stores import Client, Stores  # slow to import
-
         # An older plan, or one from a host, names no signers. Those that this command has learned still apply.
         self._signing = self._signing or next((store.signing for store in settings if store.signing), None)
         settings = [replace(store, signing=self._signing) for store in settings]
-        clients = [self._clients.setdefault(store, Client(store, self.connections)) for store in settings]
+        clients = [
+            self._clients.setdefault(store, interfaces.stores.Client(store, self.connections)) for store in settings
+        ]
         for client in clients if refresh else ():
             client.forget()
-        return Stores(clients)
+        return interfaces.stores.Stores(clients)
 
     @property
     def responsive_stores(self) -> "list[StoreSettings]":
@@ -162,7 +158,7 @@ class DataFiles:
         """Return each member's peer URLs by its ID, as the manifest of the stored backup ``NAME/ID`` has them."""
         return self.stores([*self._clients]).peer_urls_in(backup)
 
-    def secrets(self, backup: str) -> "dict[str, Saved]":
+    def secrets(self, backup: str) -> "dict[str, interfaces.stores.Saved]":
         """Return the hosts' files in the stored backup ``NAME/ID``. They stay in memory. Raises RequorumError."""
         with self._opening_secrets:
             if backup not in self._secrets:
@@ -172,23 +168,6 @@ class DataFiles:
                 except CannotUnpack as err:
                     raise NotUnpacked(f"the keys in {backup}", err) from err
             return self._secrets[backup]
-
-    # One store's copy of a backup. Nothing is cached, so that a good copy cannot hide a bad one.
-
-    def check_stored(self, backup: "StoredBackup", file: "BackupFile") -> None:
-        """Compare a file's stored bytes with the manifest. This needs no key. Raises BadCopy or StoreError."""
-        from requorum.features.backups.reading import stored_copy  # slow to import
-
-        stored_copy.check(backup, file)
-
-    def unpack_stored(self, backup: "StoredBackup", file: "BackupFile", spool: Path, target: Path) -> None:
-        """Write a file's checked, plain bytes to ``target``, which the caller owns. Temporary files go to ``spool``.
-
-        Raises BadCopy, or RequorumError if the file cannot be checked.
-        """
-        from requorum.features.backups.reading import stored_copy  # slow to import
-
-        stored_copy.unpack(backup, file, spool, self.identities, target)
 
     # Reading a file where it is
 
@@ -209,10 +188,8 @@ class DataFiles:
         for name, content in contents.items():
             layout = content.layout
             if content.archived and content.log:
-                from requorum.features.backups.reading.archived_log import ArchiveConnection  # slow to import
-
                 found = content.archived if self.trusts_records else replace(content.archived, headers=())
-                return ArchiveConnection(host, name, layout.wal_dir, content.log, found)
+                return interfaces.stores.ArchiveConnection(host, name, layout.wal_dir, content.log, found)
             paths |= {name: layout.db, f"{name}#wal": layout.wal_dir, f"{name}#snap": layout.snap_dir}
         return UnpackedConnection(host, paths) if paths else host
 
@@ -362,13 +339,11 @@ def files_of(connections: Connections) -> DataFiles:
     return connections.files if isinstance(connections.files, DataFiles) else DataFiles().attach(connections)
 
 
-def as_archive(reader: Connection) -> "ArchiveConnection | None":
+def as_archive(reader: Connection) -> "interfaces.stores.ArchiveConnection | None":
     """Return the reader of a WAL if that is an opened archive."""
-    if not isinstance(reader, UnpackedConnection):
+    if not (isinstance(reader, UnpackedConnection) and reader.is_archive):
         return None
-    from requorum.features.backups.reading.archived_log import ArchiveConnection  # slow to import
-
-    return reader if isinstance(reader, ArchiveConnection) else None
+    return cast("interfaces.stores.ArchiveConnection", reader)
 
 
 def require_file_names(identities: Sequence[Path]) -> None:

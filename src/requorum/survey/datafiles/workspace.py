@@ -196,6 +196,7 @@ class UnpackedConnection(LocalConnection):
     """
 
     local = False  # other connections cannot open the backup's paths
+    is_archive = False
 
     def __init__(self, host: Connection, paths: Mapping[str, str], error: RequorumError | None = None) -> None:
         super().__init__(f"{host.name} (unpacked backup)")

@@ -1,7 +1,6 @@
 """Read the ID of a stored backup, and match it with what the operator typed."""
 
 from requorum.base.serialization.times import timestamp
-from requorum.features.backups.stores.base import Altered as Altered
 
 LATEST = "latest"
 

@@ -10,11 +10,9 @@ A stored backup brings the entries that the WAL archive has after it.
 from collections import Counter
 from collections.abc import Iterable, Sequence
 from dataclasses import replace
-from typing import TYPE_CHECKING
 
+from requorum.base import interfaces
 from requorum.etcd import datadir
-from requorum.features.backups.archive import layout
-from requorum.features.backups.archive.layout import Span
 from requorum.hosts.location import Location
 from requorum.survey.evidence import identity, source_ids
 from requorum.survey.evidence.model import MemberEvidence, SnapshotEvidence
@@ -24,9 +22,6 @@ from requorum.survey.snapshots import archives, candidates, found, shortlist
 from requorum.survey.snapshots.candidates import BackupReader, Candidate
 from requorum.survey.snapshots.disks import Disks
 from requorum.survey.snapshots.supplied import Supplied, locate_supplied, read_best
-
-if TYPE_CHECKING:
-    from requorum.features.backups.reading.stored import StoredBackups
 
 
 class Selection:
@@ -41,7 +36,7 @@ class Selection:
         given: Supplied,
         reader: BackupReader,
         own_run: str,
-        stored: "StoredBackups | None" = None,
+        stored: "interfaces.stores.StoredBackups | None" = None,
         local_places: Sequence[str] = (),
     ) -> None:
         self._stored = stored
@@ -91,7 +86,7 @@ class Selection:
         if not (stored and stored.spans and stored.search.automatic) or self._disks.live:
             return
         usable = [(item, item.sound_db.consistent_index) for item in self._read.values() if item.sound_db]
-        seen: list[Span | None] = []
+        seen: list[interfaces.stores.Span | None] = []
         for snapshot, index in sorted(usable, key=lambda pair: -pair[1]):
             if not (end := stored.archive_end(snapshot.path)):
                 continue
@@ -106,7 +101,9 @@ class Selection:
             seen.append(span)
         self._continue_disks(stored)
 
-    def _is_passed(self, stored: "StoredBackups", span: Span | None, last: int) -> bool:
+    def _is_passed(
+        self, stored: "interfaces.stores.StoredBackups", span: "interfaces.stores.Span | None", last: int
+    ) -> bool:
         """Return whether a usable backup of a span's timeline already has its entries up to ``last``."""
         usable = {snapshot.path for snapshot in self._read.values() if snapshot.sound_db}
         return span is not None and any(
@@ -115,14 +112,14 @@ class Selection:
             if f"{span.series.cluster}/{backup.id}" in usable
         )
 
-    def _continue_disks(self, stored: "StoredBackups") -> None:
+    def _continue_disks(self, stored: "interfaces.stores.StoredBackups") -> None:
         """Add the archived entries that follow the disks, if no usable backup leads to them."""
         disks = self._disks
         span = next((span for span in stored.spans_ahead(disks) if span.first <= disks.last_index + 1), None)
         if span is None or any(archive.unread or archive.last >= span.last for archive in self._archives.values()):
             return
         after = max(span.first - 1, *(db.applied_index for db in disks.dbs), 0 if disks.dbs else disks.last_index, 1)
-        series, hole = f"{span.series.cluster}/{span.series.base}", layout.hole_after(span, stored.spans)
+        series, hole = f"{span.series.cluster}/{span.series.base}", stored.hole_after(span)
         archive = archives.read(self._reader.files, series, span.last, after=after, hole=hole)
         if archive.problem and not archive.unread and after < disks.last_index and archive.last < disks.last_index:
             after = disks.last_index  # the WALs have the entries of the damaged object

@@ -13,6 +13,7 @@ from requorum.features.backups import catalog, freshness, host_archive, spool
 from requorum.features.backups.catalog import StoredBackup
 from requorum.features.backups.commands import listing
 from requorum.features.backups.commands.targets import Target
+from requorum.features.backups.reading import stored_copy
 from requorum.features.backups.reports.backup_change import BackupGet
 from requorum.features.backups.stores.base import StoreError
 from requorum.features.backups.timelines.listing import list_each
@@ -105,9 +106,9 @@ def _unpack_into(copy: StoredBackup, directory: Path, identities: Sequence[Path]
             files.make_dir(staged := work / "files")
             for file in sorted(copy.manifest.files, key=lambda file: file.size):  # a wrong key fails early
                 if file.role == "snapshot":
-                    data.unpack_stored(copy, file, work, staged / "snapshot.db")
+                    stored_copy.unpack(copy, file, work, data.identities, staged / "snapshot.db")
                 elif file.role in ("config", "secrets"):
-                    data.unpack_stored(copy, file, work, work / f"{file.role}.tar")
+                    stored_copy.unpack(copy, file, work, data.identities, work / f"{file.role}.tar")
                     _extract(work / f"{file.role}.tar", staged / file.role)
             (staged / catalog.MANIFEST).write_bytes(msgspec.json.format(msgspec.json.encode(copy.manifest)) + b"\n")
             paths = sorted(path for path in staged.rglob("*") if path.is_file())

@@ -10,6 +10,7 @@ from requorum.features.backups import spool
 from requorum.features.backups.catalog import StoredBackup
 from requorum.features.backups.commands import encryption_keys
 from requorum.features.backups.commands.trial_restore import trial_restore
+from requorum.features.backups.reading import stored_copy
 from requorum.operations.hosts import ClusterAccess, HostSelection
 from requorum.reports.backup_manifest import Manifest, Verification
 from requorum.survey.datafiles.failures import BadCopy
@@ -34,14 +35,14 @@ def check_copy(
         with DataFiles(at.identities) as data:
             for file in manifest.files:
                 if file not in unpacked:
-                    data.check_stored(copy, file)
+                    stored_copy.check(copy, file)
             if unpacked:
                 with spool.open_spool(spool_dir) as directory:
                     snapshot = directory / "snapshot"
                     # A wrong key fails on a small file, before a long download.
                     for file in sorted(unpacked, key=lambda file: file.size):
                         target = snapshot if file.role == "snapshot" else Path(os.devnull)
-                        data.unpack_stored(copy, file, directory, target)
+                        stored_copy.unpack(copy, file, directory, data.identities, target)
                     result = trial_restore(snapshot, manifest, access, "store", etcd_dir=at.etcd_dir)
                     keys = encryption_keys.keys_in(snapshot) if keys is None else keys
     except BadCopy as bad:

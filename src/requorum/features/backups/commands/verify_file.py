@@ -5,6 +5,7 @@ import shutil
 from dataclasses import replace
 from pathlib import Path
 
+from requorum.base import interfaces
 from requorum.base.errors import UsageError
 from requorum.base.messages.reasons import Reason, add_warnings
 from requorum.base.shell import shellwords
@@ -13,7 +14,6 @@ from requorum.etcd.mvcc import dbfile
 from requorum.features.backups import catalog, spool
 from requorum.features.backups.commands.trial_restore import trial_restore
 from requorum.features.backups.reports.backup_verify import BackupVerify, CheckedCopy
-from requorum.features.objects.history import reading
 from requorum.hosts.connection import LocalConnection
 from requorum.hosts.system import files
 from requorum.operations.hosts import ClusterAccess, HostSelection
@@ -54,7 +54,7 @@ def verify_file(
 
 def _fetch(path: Path, target: Path, at: HostSelection) -> None:
     with DataFiles(at.identities) as data, inputs.reading(str(path), "a snapshot file, a backup ID or `latest`"):
-        if not (db := reading.files_of_backup(data, LocalConnection(), str(path)).db):
+        if not (db := interfaces.objects.files_of_backup(data, LocalConnection(), str(path)).db):
             raise UsageError(f"{path} has no snapshot")
         spool.require_space(target.parent, db.stat().st_size)
         try:

@@ -248,6 +248,8 @@ def _is_notable(entry: Entry) -> bool:
 class ArchiveConnection(UnpackedConnection):
     """The reader of an archive's path. Only a caller that needs WAL files, such as a salvage, has them written."""
 
+    is_archive = True
+
     def __init__(self, host: Connection, path: str, wal_dir: str, log: ArchivedLog, found: shipments.Archived) -> None:
         super().__init__(host, {path: wal_dir})
         self.log, self.found = log, found

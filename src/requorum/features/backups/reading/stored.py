@@ -11,6 +11,7 @@ from requorum.base.messages import unsigned
 from requorum.base.shell import shellwords
 from requorum.etcd.faults import EtcdFileError
 from requorum.etcd.wal import first_start
+from requorum.features.backups.archive import layout
 from requorum.features.backups.archive.layout import Span
 from requorum.features.backups.reading import stores
 from requorum.features.backups.selection import Backup
@@ -94,6 +95,10 @@ class StoredBackups:
     def span_after(self, path: str) -> Span | None:
         """Return the entries of the WAL archive that continue a backup, if any."""
         return next((self.history.span_after(it) for it in self.backups if path_of(it) == path), None)
+
+    def hole_after(self, span: Span) -> str:
+        """Describe the missing entries between a span and the rest of its series, if there are any."""
+        return layout.hole_after(span, self.spans)
 
     def archive_end(self, path: str) -> tuple[int, str] | None:
         """Return the last archived entry that a backup leads to, and the hole that follows it, if any.

@@ -8,6 +8,7 @@ from collections.abc import Collection, Sequence
 from dataclasses import replace
 from pathlib import Path
 
+from requorum.base import interfaces
 from requorum.base.errors import Refused, RequorumError, Unreachable
 from requorum.base.messages.hint import Hint
 from requorum.base.messages.reasons import reasons_of, with_warnings
@@ -15,8 +16,6 @@ from requorum.base.messages.suggestion import suggest
 from requorum.base.shell.shellwords import Line, comment, line, repeated
 from requorum.deployments import rereading
 from requorum.deployments.values import is_plain_process
-from requorum.features.backups.reading.stored import StoredBackups
-from requorum.features.objects.rewind.finder import Finder
 from requorum.hosts.connection import Connections
 from requorum.hosts.etcd_programs.binaries import Binaries
 from requorum.hosts.location import origin_of
@@ -120,7 +119,9 @@ def revision_of_original(plan: Plan, files: DataFiles) -> int:
     """Return the highest revision that the stores now have of the cluster that a move replaces, or 0."""
     if not (plan.restore and plan.restore.purpose == "move" and plan.restore.other_timeline and plan.stores):
         return 0
-    return StoredBackups(plan.stores, files, refresh=True).whole.revision_of(plan.restore.other_timeline)
+    return interfaces.stores.StoredBackups(plan.stores, files, refresh=True).whole.revision_of(
+        plan.restore.other_timeline
+    )
 
 
 def require_acceptable(
@@ -246,11 +247,11 @@ def finder_for(
     files: DataFiles,
     search: StoreSearch | None = None,
     served: int = 0,
-) -> Finder:
+) -> "interfaces.objects.Finder":
     """Start a search for a way back to ``revision``, which may lead through the WAL archive in the stores."""
     clear = discarded.is_clear(survey, verdict)
-    stored = StoredBackups(search, files) if search else None
-    return Finder(
+    stored = interfaces.stores.StoredBackups(search, files) if search else None
+    return interfaces.objects.Finder(
         survey, verdict, files, revision, reference_members(verdict), clear=clear, stored=stored, served=served
     )
 

@@ -5,8 +5,9 @@ from collections.abc import Sequence
 from dataclasses import dataclass, replace
 from datetime import UTC, datetime
 from pathlib import Path
-from typing import IO, TYPE_CHECKING
+from typing import IO
 
+from requorum.base import interfaces
 from requorum.base.errors import RequorumError
 from requorum.etcd import datadir
 from requorum.etcd.faults import EtcdFileError, open_regular
@@ -21,10 +22,6 @@ from requorum.survey.datafiles.workspace import BLOCK_BYTES, Workspace, size_of
 from requorum.survey.evidence import backup_order
 from requorum.survey.evidence.packing import Packing
 
-if TYPE_CHECKING:
-    from requorum.features.backups.archive.shipments import Archived
-    from requorum.features.backups.reading.archived_log import ArchivedLog
-
 _PLAUSIBLE_TIMES = (1.4e9, 4.1e9)
 """The Unix times of 2014 and 2099. Reproducible archives date their entries to 1970 or 1980."""
 _MAX_SKIPPED = 10
@@ -38,8 +35,8 @@ class Content:
     has_db: bool
     has_wal: bool
     packing: Packing
-    archived: "Archived | None" = None
-    log: "ArchivedLog | None" = None
+    archived: "interfaces.stores.Archived | None" = None
+    log: "interfaces.stores.ArchivedLog | None" = None
 
 
 def unpack(host: Connection, probe: Probe, identities: Sequence[Path], workspace: Workspace) -> list[Content]:

@@ -12,7 +12,7 @@ from requorum.features.backups.archive.layout import Period
 from requorum.features.backups.catalog import StoredBackup
 from requorum.features.backups.commands import trial_restore
 from requorum.features.backups.commands.targets import Target
-from requorum.features.backups.reading import archived
+from requorum.features.backups.reading import archived, stored_copy
 from requorum.features.backups.reports.backup_verify import CheckedArchive
 from requorum.features.backups.selection import Backup
 from requorum.features.backups.stores.base import Store
@@ -76,7 +76,7 @@ def _check(
                 return replace(report, result="bad" if found.problem else "decrypted", problem=found.problem)
             snapshot = directory / "snapshot"
             with DataFiles(at.identities) as data:
-                data.unpack_stored(base.copies[0], base.manifest.snapshot, directory, snapshot)
+                stored_copy.unpack(base.copies[0], base.manifest.snapshot, directory, data.identities, snapshot)
             replay = trial_restore.Replay(count=last - first + 1, batches=lambda: log.batches(first, last))
             check = trial_restore.trial_restore(
                 snapshot, following.manifest, target.access, "store", etcd_dir=at.etcd_dir, replay=replay
