@@ -64,7 +64,7 @@ MOVED = {
     "operations.shutdown": "features.power.commands.shutdown",
     "operations.shutdown_checks": "features.power.commands.shutdown_checks",
     "operations.startup": "features.power.commands.startup",
-    "operations.support.expected_encryption": "features.backups.for_runs.expected_encryption",
+    "operations.support.expected_encryption": "features.backups.reading.expected_encryption",
     "operations.support.forks": "features.objects.commands.forks",
     "operations.support.machines": "features.power.commands.machines",
     "operations.support.other_hosts": "features.backups.for_runs.other_hosts",

@@ -3,10 +3,10 @@
 from requorum.features.backups.commands.monitor import read_stores
 from requorum.features.backups.commands.restore_time import estimate as estimate_restore
 from requorum.features.backups.commands.v2_keys import findings as v2_key_findings
-from requorum.features.backups.for_runs.expected_encryption import of_plan as encryption_warnings
 from requorum.features.backups.for_runs.other_hosts import drill_result
 from requorum.features.backups.for_runs.saved_keys import find as find_saved_keys
 from requorum.features.backups.for_runs.writing import back_up, hold, record_run, release
+from requorum.features.backups.reading.expected_encryption import of_plan as encryption_warnings
 from requorum.operations.hosts import ClusterAccess
 
 __all__ = [

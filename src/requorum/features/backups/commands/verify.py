@@ -17,7 +17,7 @@ from requorum.features.backups.commands.archive import proof
 from requorum.features.backups.commands.listing import history_of, open_named
 from requorum.features.backups.commands.targets import Target
 from requorum.features.backups.commands.verify_copy import check_copy
-from requorum.features.backups.for_runs import expected_encryption
+from requorum.features.backups.reading import expected_encryption
 from requorum.features.backups.reports.backup_verify import BackupVerify, CheckedArchive, CheckedCopy
 from requorum.features.backups.stores.base import Store, StoreError
 from requorum.features.backups.stores.signed import CannotSign
