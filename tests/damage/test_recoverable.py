@@ -154,7 +154,7 @@ def test_cases_cover_every_kind_of_backup(stage: Stage) -> None:
 def test_count_loads_none_of_the_code_that_it_checks() -> None:
     argv = [sys.executable, "-c", "import sys, tests.damage.recoverable; print(*sys.modules)"]
     loaded = subprocess.check_output(argv, text=True, cwd=Path(__file__).parents[2]).split()
-    assert not {f"requorum.{name}" for name in ("verdict", "survey", "evidence", "etcdfiles")} & {*loaded}
+    assert not {f"requorum.{name}" for name in ("verdict", "survey", "etcd.bolt", "etcd.mvcc", "etcd.wal")} & {*loaded}
 
 
 @pytest.mark.parametrize("left", ["backup", "wal"])

@@ -1,4 +1,4 @@
-"""Builders of running, stopped and Kubernetes clusters for the tests of procedures/."""
+"""Builders of running, stopped and Kubernetes clusters for the tests of plans."""
 
 from dataclasses import replace
 

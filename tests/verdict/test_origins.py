@@ -61,7 +61,9 @@ def test_decisions_parse_neither_paths_nor_ids():
     parsing = re.compile(
         r"\b(origin_of|parse_archive_path)\(|[A-Z\"] (not )?in \w+\.id\b|\.id\.(\w+with|r?partition|r?split)"
     )
-    packages = ("verdict", "procedures", "workbench", "history", "survey/compare", "runs/state")
+    packages = ("verdict", "plans", "runs/workbench", "runs/losses", "runs/state", "survey/compare")
+    packages += ("features/objects/history", "features/objects/rewind", "features/power/plans")
+    assert all((root / package).is_dir() for package in packages)
     paths = [
         path for package in packages for path in (root / package).rglob("*.py") if parsing.search(path.read_text())
     ]

@@ -26,7 +26,7 @@ from requorum.operations.hosts import ClusterAccess, HostSelection
 from requorum.operations.operator import Operator
 from requorum.operations.support import records, run_hosts
 from requorum.operations.support.blockers import run_age
-from requorum.plans import recover as procedures_recover
+from requorum.plans import recover as recovery_plans
 from requorum.plans.model import Plan, snap_work_dir_of, stored_trees, wal_work_dir_of, work_dir_of
 from requorum.plans.names import from_plans
 from requorum.reports.runs import Cleaned, Cleanup, NotCleaned, Refusal
@@ -564,7 +564,7 @@ def _delete(approved: _Approved, options: _Options) -> Cleaned:
         stored_sources.release(context)
     if journal.state == journals.FINISHED and not plan.switches:
         run_order.mark_earlier_runs(journal)
-    for host in procedures_recover.hosts_with_images(plan):
+    for host in recovery_plans.hosts_with_images(plan):
         if host.name not in journal.absent:
             pin_images.unpin(context.connections[host.name], plan.run)
     kept = _remove(context)
