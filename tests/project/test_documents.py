@@ -3,6 +3,7 @@
 import importlib
 import re
 import textwrap
+import tomllib
 from pathlib import Path
 
 import pytest
@@ -139,11 +140,14 @@ def test_readme_is_under_900_words():
     assert len([word for word in read("README.md").split() if re.search(r"\w", word)]) < 900
 
 
-def test_architecture_page_mentions_every_package():
+def test_architecture_page_has_the_packages_in_the_linters_order():
     text = read("docs/development/architecture.md")
-    packages = sorted(path.parent.name for path in PACKAGE.glob("*/__init__.py"))
-    assert packages
-    assert [package for package in packages if not re.search(rf"\b{package}/|`{package}`", text)] == []
+    layers = tomllib.loads(read("pyproject.toml"))["tool"]["importlinter"]["contracts"][0]["layers"]
+    linted = [layer.partition(" |")[0] for layer in layers if layer != "compat"]
+    assert re.findall(r"(?m)^\| `(\w+)/` \|", text) == [*linted, "compat"]
+    assert {*linted, "compat"} == {path.parent.name for path in PACKAGE.glob("*/__init__.py")}
+    features = {path.parent.name for path in PACKAGE.glob("features/*/__init__.py")}
+    assert set(re.findall(r"(?m)^\| `features/(\w+)/` \|", text)) == features
 
 
 def test_every_command_has_a_declared_entry_point_or_is_listed_without_one():
