@@ -40,6 +40,7 @@ from requorum.verdict.loss.torn_tail import drop_torn_tails
 from requorum.verdict.model import Finding, QuorumProof, Source, StartAsIs, Verdict
 from requorum.verdict.recovery import excluded_disks, salvages, stores
 from requorum.verdict.recovery.candidates import Candidate
+from requorum.verdict.recovery.situation import Situation
 from requorum.verdict.recovery.start_as_is import start_as_is
 from requorum.verdict.recovery.timeline_case import TimelineCase, evaluate_timeline
 from requorum.verdict.rules import Clusters, Facts, ReadState, Rule, TimelineState, rule_for
@@ -222,7 +223,7 @@ def _observe(
     clusters = _cluster_question(case, cases, excluded)
     tie = cluster.tie and f"the members' data differs, and no majority of them agrees: {cluster.tie}"
     question = _data_question(survey, case, cases, choice, can_start=start is not None)
-    situation = source_list.Situation(
+    situation = Situation(
         survey=survey,
         case=case,
         cases=cases,

@@ -1,56 +1,20 @@
-"""Decide which candidates a verdict lists, and gather the facts by which ``recovery/ranking.py`` orders them."""
+"""Decide which candidates a verdict lists, and correct their losses once ``recovery/ranking.py`` has ordered them."""
 
 from collections.abc import Sequence
-from dataclasses import dataclass, replace
 
 from requorum.survey.evidence.model import Survey
 from requorum.verdict.checks import empty_data
-from requorum.verdict.cluster.cluster_id import split_from
 from requorum.verdict.cluster.view import ClusterView
 from requorum.verdict.codes import Doubt, Reason
 from requorum.verdict.loss.baseline import LossBaseline
 from requorum.verdict.loss.cross_check import count_missed_writes, cross_check_source
 from requorum.verdict.model import Source
-from requorum.verdict.recovery import excluded_disks, loss_rules, ranking, replays, salvages, stores
+from requorum.verdict.recovery import excluded_disks, favorites, loss_rules, ranking, salvages, stores
 from requorum.verdict.recovery.candidates import Candidate, to_source, without_repeats
 from requorum.verdict.recovery.loss_rules import LossFacts, adjust
-from requorum.verdict.recovery.timeline_case import TimelineCase, later_backup
-from requorum.verdict.timeline_choice import describe_missing_db, describe_stray_wal, longest_branch
-
-
-@dataclass(frozen=True, slots=True, kw_only=True)
-class Situation:
-    """The chosen timeline ``case`` among all ``cases``, and what is left for the operator to decide.
-
-    - ``excluded``: the candidates from disks that no timeline counts.
-    - ``ambiguous``: why it is unknown which cluster, or which of the members' differing data, to count losses against.
-    - ``asks_cluster``, ``asks_data``: whether the operator must say which disks are the cluster, or which data to keep.
-    - ``was_serving``: whether the disks are known to hold what the cluster last served.
-    - ``rival_serves``: whether a member serves another cluster than ``case``, which may take more writes at any time.
-    - ``branches_diverge``: whether each of several timelines has writes of its own, and none was chosen.
-    """
-
-    survey: Survey
-    case: TimelineCase
-    cases: Sequence[TimelineCase]
-    excluded: Sequence[Candidate]
-    ambiguous: str
-    asks_cluster: bool
-    asks_data: bool
-    branches_diverge: bool
-    can_start: bool
-    was_serving: bool = False
-    rival_serves: bool = False
-
-    @property
-    def asks(self) -> bool:
-        """Whether the operator must choose, and so must see every alternative."""
-        return self.asks_cluster or self.asks_data
-
-    @property
-    def lists_all_timelines(self) -> bool:
-        """Whether the candidates of every timeline are listed, and not only those of ``case``."""
-        return bool(self.ambiguous) or (self.asks and len(self.cases) > 1)
+from requorum.verdict.recovery.situation import Situation
+from requorum.verdict.recovery.timeline_case import TimelineCase
+from requorum.verdict.timeline_choice import describe_missing_db, describe_stray_wal
 
 
 def list_candidates(situation: Situation) -> tuple[list[Candidate], str]:
@@ -60,9 +24,7 @@ def list_candidates(situation: Situation) -> tuple[list[Candidate], str]:
     intact = salvages.without_guesses(intact, salvaged)
     intact = adjust(intact, [loss_rules.salvage_ahead], LossFacts(salvages=salvaged))
 
-    facts = _ranking_facts(situation, intact)
-    if salvaged and (rival := ranking.best(intact, facts)):
-        facts = replace(facts, fuller_salvage={salvage.id for salvage in salvaged if salvages.outranks(salvage, rival)})
+    facts = favorites.final_facts(situation, intact, salvaged)
     ordered = ranking.order([*intact, *salvaged], facts)
     corrected = _with_empty_disks(situation, _with_writes_before_restore(situation, ordered))
     return corrected, ranking.deciding(ordered, facts)
@@ -79,7 +41,7 @@ def _with_empty_disks(situation: Situation, ordered: list[Candidate]) -> list[Ca
 def _with_writes_before_restore(situation: Situation, ordered: list[Candidate]) -> list[Candidate]:
     """Correct the losses for an old WAL that survived a manual restore. The order stays."""
     survey, case = situation.survey, situation.case
-    if replay := replays.beyond_unused_restore(survey, case.cluster, case.sources):
+    if replay := favorites.before_unused_restore(survey, case):
         facts = LossFacts(disk_revision=case.baseline.state.revision, dropped_revision=replay.revision)
         return adjust(ordered, [loss_rules.dropped_by_restore], facts)
     if text := describe_stray_wal(survey, case):
@@ -133,27 +95,6 @@ def _salvage_baseline(situation: Situation) -> LossBaseline | None:
     if any(finding.code == "snapshot-unconfirmed" for finding in case.findings):
         return None
     return case.baseline
-
-
-def _ranking_facts(situation: Situation, intact: Sequence[Candidate]) -> ranking.Facts:
-    survey, case = situation.survey, situation.case
-    applied_twice = {member.name for member in survey.members if member.readable_db and member.readable_db.reapplied}
-    facts = replace(case.ranking_facts, several_timelines=situation.lists_all_timelines, applied_twice=applied_twice)
-    facts = replace(facts, split_off=split_from(survey, case.cluster.cluster_id))
-
-    # None of these is proven to be right. Each may come first only because the operator has to confirm it.
-    if situation.asks_data and (replay := replays.beyond_unused_restore(survey, case.cluster, case.sources)):
-        facts = replace(facts, before_unused_restore=replay.id)
-    if situation.asks_data and not situation.can_start:
-        facts = replace(facts, unconfirmed_replay=replays.most_complete(survey, case.sources))
-    if situation.asks:
-        later = excluded_disks.last_successor(survey, case, situation.excluded)
-        facts = replace(facts, later_disk=later or excluded_disks.left_out_of_restore(survey, case, intact))
-    if situation.asks_data:
-        facts = replace(facts, later_backup=later_backup(survey, case))
-    if situation.branches_diverge and not situation.ambiguous:
-        facts = replace(facts, longest_branch=longest_branch(situation.cases))
-    return facts
 
 
 def _to_recount(ordered: Sequence[Candidate]) -> Source | None:

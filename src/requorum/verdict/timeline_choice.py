@@ -12,12 +12,9 @@ from requorum.verdict.codes import Reason
 from requorum.verdict.explain import rolled_back
 from requorum.verdict.loss.incarnations import other_incarnation_dbs
 from requorum.verdict.loss.proof_gaps import has_pre_fork_majority
-from requorum.verdict.recovery import backup_timelines, replays
-from requorum.verdict.recovery.timeline_case import TimelineCase
+from requorum.verdict.recovery import backup_timelines, favorites, replays
+from requorum.verdict.recovery.timeline_case import MAX_EARLY_FORK_INDEX, TimelineCase
 from requorum.verdict.rules import TimelineState
-
-MAX_EARLY_FORK_INDEX = 32
-"""Timelines that diverge at or before this raft index are assumed to share little more than their bootstrap entries."""
 
 
 def choose_timeline(
@@ -52,20 +49,6 @@ def choose_timeline(
     return best, "open"
 
 
-def longest_branch(cases: Sequence[TimelineCase]) -> str:
-    """Return the ID of the source with the most writes since a fork, or "" if the revisions cannot be compared.
-
-    A loss is an upper bound, which counts entries that wrote nothing. After a shared history, revisions are exact.
-    """
-    forks = [divergent.fork for case in cases for divergent in case.baseline.other_timelines]
-    best = [case.sources[0] for case in cases if case.sources]
-    comparable = all(source.revision_exact and source.loss.known and not source.last_resort for source in best)
-    if not (best and comparable and min(forks, default=0) > MAX_EARLY_FORK_INDEX):
-        return ""
-    highest = max(best, key=lambda source: source.revision)
-    return highest.id if sum(source.revision == highest.revision for source in best) == 1 else ""
-
-
 def manual_choice_reason(
     survey: Survey, case: TimelineCase, cases: Sequence[TimelineCase], *, can_start: bool
 ) -> Reason[TimelineState] | None:
@@ -88,7 +71,7 @@ def manual_choice_reason(
         return Reason("altered db", altered)
     if moved := leftovers.describe_moved_data(survey):
         return Reason("moved", moved)
-    if replay := replays.beyond_unused_restore(survey, case.cluster, case.sources):
+    if replay := favorites.before_unused_restore(survey, case):
         text = f"the members were restored and have no writes since, but {replay.id} reaches revision {replay.revision}"
         return Reason("restored over", text)
     if stray := describe_stray_wal(survey, case):

@@ -4,7 +4,6 @@ from collections.abc import Sequence
 from dataclasses import replace
 
 from requorum.survey.evidence import identity
-from requorum.survey.evidence.backup_order import was_restored_since
 from requorum.survey.evidence.model import DbEvidence, Survey
 from requorum.verdict.codes import Doubt, Reason
 from requorum.verdict.recovery import members, ranking
@@ -31,11 +30,11 @@ def _outvoted_but_ahead(cases: Sequence[TimelineCase]) -> set[str]:
         member.name
         for case in cases
         for member in case.cluster.counted
-        if member.name not in providers and member.sound_db and _has_more_than_restore(member.sound_db, case)
+        if member.name not in providers and member.sound_db and has_more_than_restore(member.sound_db, case)
     }
 
 
-def _has_more_than_restore(db: DbEvidence, case: TimelineCase) -> bool:
+def has_more_than_restore(db: DbEvidence, case: TimelineCase) -> bool:
     """Return whether a db is from before the restore of the best candidate's member, and has more writes than it."""
     best = case.candidates[0] if case.candidates else None
     if best is None or best.base is None:
@@ -45,17 +44,6 @@ def _has_more_than_restore(db: DbEvidence, case: TimelineCase) -> bool:
         return False
     # A restore starts the raft index again, so an earlier db is far ahead by its index. A bump is not a write.
     return db.consistent_index > best.end.to_index and db.revision - db.bumped > best.revision - best.base.db.bumped
-
-
-def left_out_of_restore(survey: Survey, case: TimelineCase, listed: Sequence[Candidate]) -> str:
-    """Return the ID of the candidate with the most writes that a restore of the other members dropped, or ""."""
-    ours = identity.of_members(survey.members, case.cluster.counted)
-    earlier = []
-    for candidate in listed:
-        db = candidate.base.db if candidate.base and candidate.db_member else None
-        if db and _has_more_than_restore(db, case) and not ours.differs_from(identity.of_db(db)):
-            earlier.append(candidate)
-    return min(earlier, key=lambda candidate: (-candidate.revision, candidate.id)).id if earlier else ""
 
 
 def append(listed: Sequence[Candidate], excluded: Sequence[Candidate]) -> list[Candidate]:
@@ -79,25 +67,3 @@ def ahead_of(case: TimelineCase, excluded: Sequence[Candidate]) -> list[Candidat
     ours = identity.of_db(best.base.db)
     higher = [other for other in excluded if other.revision > best.revision]
     return [other for other in higher if other.base and ours.same_cluster(identity.of_db(other.base.db))]
-
-
-def last_successor(survey: Survey, case: TimelineCase, excluded: Sequence[Candidate]) -> str:
-    """Follow the best candidate through the excluded dbs that may continue it, or that a later restore created.
-
-    Return the ID of the last one, or an empty string.
-    """
-    if not (ahead := ahead_of(case, excluded)):
-        return ""
-    last = case.candidates[0]
-    for other in reversed(ahead):
-        if other.base and last.base and other.revision > last.revision:
-            continues = not _records_differ(survey, other.base.name, last.base.name)
-            last = other if continues or was_restored_since(other.base.db, last.base.db) else last
-    return last.id if last in ahead else ""
-
-
-def _records_differ(survey: Survey, one: str, other: str) -> bool:
-    return any(
-        comparison.of_records and len({item.value for item in comparison.stands if item.member in (one, other)}) > 1
-        for comparison in survey.compared
-    )

@@ -1,7 +1,16 @@
-"""The order of the recovery sources. :data:`CRITERIA` defines it, and ``verdict/source_list.py`` gathers the facts.
+"""The order of the recovery sources. :data:`CRITERIA` defines it, and ``favorites.py`` serves six of the criteria.
 
 Two candidates are compared by each criterion in turn, and the first that tells them apart decides. A criterion returns a
 sort key, and the LOWER key wins: False before True, and ``-revision`` puts the highest revision first.
+
+The same criteria are applied in two rounds:
+
+1. Each timeline's candidates are ordered on their own (``timeline_case.py``). So are the excluded disks and the salvages.
+2. The candidates that the verdict lists are ordered together (``verdict/source_list.py``). The operator sees this order.
+
+Six criteria only look up a *favorite*: a candidate that must be compared with others to see its merit. They have no
+effect in the first round. The function of the same name in ``favorites.py`` then picks the favorite, from the results
+of that round.
 
 What the criteria read from a candidate:
 
@@ -14,8 +23,10 @@ What the criteria read from a candidate:
 Invariants:
 
 - "intact" and "counted-disk" separate the groups, before any criterion that applies to only some of them.
-- The order depends only on the candidates and the :class:`Facts`, never on an earlier order.
-- Nothing reorders the sources afterward, so the cross-check sees them as the operator will.
+- :func:`order` depends only on the candidates and the :class:`Facts`. An earlier order counts only through the facts:
+  the favorites, and ``rival_snapshots`` with ``abandoned``.
+- Nothing reorders the sources after the second round, so the cross-check sees them as the operator will.
+  ``verdict/decide.py`` may only append alternatives.
 - Coming first does not make a source safe. ``verdict/rules.py`` decides whether the operator must be asked.
 """
 
@@ -53,13 +64,13 @@ class Facts:
     - ``several_timelines``: whether candidates of several timelines or clusters are listed together.
     - ``disk_revision``: the revision of the newest state that the disks show.
     - ``wiped``: whether the disks have no writes, and only distrusted backups have any.
-    - ``rival_snapshots``: whether the best data is one of several snapshots that contradict each other.
+    - ``rival_snapshots``: whether the candidate that would otherwise be its timeline's first is one of several snapshots
+      that contradict each other.
     - ``abandoned``: the names of those snapshots that a later restore has probably replaced.
     - ``split_off``: the members that were restored on their own, beside a cluster that had the restored revision.
     - ``applied_twice``, ``contradicted``: the members whose db applied entries twice, or failed a consistency check.
 
-    The IDs of the candidates that the criterion of the same name prefers. All but the first are unproven, and so are set
-    only if the operator must choose:
+    The IDs of the favorites, which only ``favorites.py`` sets. The criterion of the same name prefers them:
 
     - ``fuller_salvage``: the salvages that are expected to keep more than the first intact candidate.
     - ``before_unused_restore``, ``unconfirmed_replay``, ``later_disk``, ``later_backup``, ``longest_branch``: at most

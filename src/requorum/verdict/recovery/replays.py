@@ -159,7 +159,7 @@ def assumed_restores(
             yield as_last_resort(candidate, Loss.unknown(Reason("replay-unconfirmed", fit.why)))
 
 
-def _replays_by_id(survey: Survey) -> dict[str, tuple[MergedWal, BaseFit | None]]:
+def replays_by_id(survey: Survey) -> dict[str, tuple[MergedWal, BaseFit | None]]:
     """Return each replay with its fit. Those that continue a base at its own index come before the assumed ones."""
     found = {
         _source_id(merged, survey): (merged, survey.fit_of(merged.base, merged.follows)) for merged in survey.merged
@@ -175,11 +175,11 @@ def find_open_replays(survey: Survey, sources: Sequence[Source], code: DoubtCode
     if not sources or sources[0].loss.at_most == 0:
         return []
     best, by_id, found = sources[0], {source.id: source for source in sources}, []
-    for source_id, (merged, fit) in _replays_by_id(survey).items():
+    for source_id, (merged, fit) in replays_by_id(survey).items():
         source = by_id.get(source_id)
         if source is None or not merged.tail.writes or not source.last_resort or source.loss.unknown_code != code:
             continue
-        may_continue = code == "replay-unconfirmed" or _outlasts_members(merged, survey)
+        may_continue = code == "replay-unconfirmed" or outlasts_members(merged, survey)
         is_ahead = may_continue and source.revision > best.revision
         # Nothing ties a backup with an unknown loss to the disks, so its higher revision may be of another timeline.
         may_be_current = best.from_snapshot and not best.loss.known and not _is_later(best, merged, survey)
@@ -188,7 +188,7 @@ def find_open_replays(survey: Survey, sources: Sequence[Source], code: DoubtCode
     return [source for _, source in sorted(found, key=lambda pair: pair[0])]
 
 
-def _outlasts_members(merged: MergedWal, survey: Survey) -> bool:
+def outlasts_members(merged: MergedWal, survey: Survey) -> bool:
     """Return whether a replay follows a WAL copy that shares the members' entries, and is more up to date than theirs.
 
     A later leader may have replaced their last entries, which makes the two look like different timelines.
@@ -202,40 +202,10 @@ def _outlasts_members(merged: MergedWal, survey: Survey) -> bool:
     )
 
 
-def most_complete(survey: Survey, sources: Sequence[Source]) -> str:
-    """Return the ID of an unconfirmed replay that may add writes and that no evidence speaks against, or ""."""
-    replays = _replays_by_id(survey)
-    for source in find_open_replays(survey, sources, "replay-unconfirmed"):
-        if (fit := replays[source.id][1]) and not fit.contested:
-            return source.id
-    for source in find_open_replays(survey, sources, "snapshot-other-incarnation"):
-        if _outlasts_members(replays[source.id][0], survey):
-            return source.id
-    return ""
-
-
-def beyond_unused_restore(survey: Survey, cluster: ClusterView, sources: Sequence[Source]) -> Source | None:
-    """Return the replay of a WAL that a manual restore replaced, if the restored members have no write of their own."""
-    wals = [member.known_log for member in cluster.counted if member.known_log]
-    if not (wals and all(wal.unused_since_restore for wal in wals)):
-        return None
-    runs = tuple(f"{run.path}/" for member in survey.members if member.known_around for run in member.known_around.runs)
-    by_hand = {copy.name for copy in survey.wal_copies if not copy.path.startswith(runs)}
-    restored = max((member.readable_db.revision for member in cluster.counted if member.readable_db), default=0)
-    replays = _replays_by_id(survey)
-    ahead = [
-        source
-        for source in sources
-        if source.id in replays and replays[source.id][0].follows in by_hand
-        if not source.last_resort and source.revision > restored > 0
-    ]
-    return max(ahead, key=lambda source: source.revision, default=None)
-
-
 def _is_later(source: Source, merged: MergedWal, survey: Survey) -> bool:
     """Return whether a source may continue a replay, or is clearly newer than the data that the replay follows."""
     fit = survey.fit_of(source.base, merged.follows)
-    own = _replays_by_id(survey).get(source.id)
+    own = replays_by_id(survey).get(source.id)
     # An index in a WAL of another timeline says nothing about this one.
     replayed = source.to_index if own and _agree(own[0].follows, merged.follows, survey) else 0
     reaches = fit and fit.kind != "mismatch" and max(fit.index, replayed) >= merged.tail.to_index

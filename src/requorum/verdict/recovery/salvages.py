@@ -90,23 +90,8 @@ def without_guesses(intact: Sequence[Candidate], salvaged: Sequence[Candidate]) 
     return [candidate for candidate in intact if not (candidate.guessed and candidate.end.to_index <= end)]
 
 
-def outranks(salvage: Candidate, best: Candidate) -> bool:
-    """Return whether a salvage is expected to keep more than the best intact candidate.
-
-    A member's db is of the WAL's timeline. If ``best`` may be of another one, its higher revision does not count.
-
-    A salvage that has a lower revision at the same entry then refutes the replay of ``best``.
-    """
-    if salvage.count.unknown_code == "snapshot-superseded" or not _may_add_writes(to_source(salvage), to_source(best)):
-        return False
-    if salvage.member and best.loss.unknown_code in ("snapshot-other-incarnation", "replay-unconfirmed"):
-        refuted = salvage.end.to_index == best.end.to_index and salvage.revision < best.revision
-        if refuted or (not salvage.last_resort and salvage.end.to_index >= best.end.to_index):
-            return True
-    return salvage.kept_revisions > best.revision
-
-
-def _may_add_writes(source: Source, best: Source) -> bool:
+def may_add_writes(source: Source, best: Source) -> bool:
+    """Return whether the salvage ``source`` may have writes that the intact source ``best`` lacks."""
     if best.loss.at_most == 0:
         return False
     unrelated = best.last_resort or best.loss.unknown_code == "snapshot-other-incarnation"
@@ -165,7 +150,7 @@ def question(survey: Survey, sources: Sequence[Source], unread: str) -> Reason[T
         return None
     best = next((source for source in sources if not source.salvage), None)
     for source in sources:
-        if source.salvage and (best is None or _may_add_writes(source, best)):
+        if source.salvage and (best is None or may_add_writes(source, best)):
             lacks = f"it loses at most {format_count(source.loss.at_most, 'write')}"
             if not source.loss.known:
                 lacks = next((warning.text for warning in warnings(source.salvage)), source.loss.why[0])

@@ -19,6 +19,9 @@ from requorum.verdict.recovery.candidates import Candidate, loss_order, to_sourc
 from requorum.verdict.recovery.loss_rules import LossFacts, adjust
 from requorum.verdict.recovery.snapshots import SnapshotResults, evaluate_snapshots
 
+MAX_EARLY_FORK_INDEX = 32
+"""Timelines that diverge at or before this raft index are assumed to share little more than their bootstrap entries."""
+
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class TimelineCase:
@@ -124,22 +127,6 @@ def _backups_of_wiped_cluster(survey: Survey, baseline: LossBaseline, ranked: Se
     if not all(candidate.last_resort for candidate in backups):
         return []  # the rules for a snapshot that is ahead of the disks count the loss
     return [item for item in backups if item.base and not rolled_back.records_of(survey, item.base.db.path)]
-
-
-def later_backup(survey: Survey, case: TimelineCase) -> str:
-    """Return the ID of a distrusted backup that appears to continue the best source, if the disks have no writes."""
-    if case.baseline.state.revision != 1 or not case.candidates:
-        return ""
-    best = case.candidates[0]
-    same_timeline = next((line.snapshots for line in survey.snapshot_timelines if best.base_name in line.snapshots), ())
-    later = [
-        candidate
-        for candidate in case.candidates
-        if candidate.base_name in same_timeline
-        and candidate.revision > best.revision
-        and candidate.ranked_loss.unknown_code == "snapshot-other-incarnation"
-    ]
-    return max(later, key=lambda candidate: candidate.revision).id if later else ""
 
 
 def _disk_candidates(survey: Survey, cluster: ClusterView, baseline: LossBaseline, keep_source: str) -> list[Candidate]:
