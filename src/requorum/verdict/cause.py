@@ -102,39 +102,80 @@ _FATAL_SETTINGS = ("invalid-value", "shadowed", "secret-missing")
 def find_cause(survey: Survey, findings: Sequence[Finding]) -> Cause | None:
     """Return why members are down or serve the wrong files. Failing that, return why Kubernetes does not work."""
     down = [member for member in survey.members if _is_down(member)]
-    names = {name for member in down for name in (member.name, member.host)}
-    about_down = [finding for finding in findings if finding.subject in names and finding.level != "info"]
-    about_down = [finding for finding in about_down if not _restates_an_exit(finding, down)]
-    damage = [finding for finding in about_down if _stops_its_member(finding, down)]
-    damage += _damage_in_logs([member for member in down if crashed_on_unread_files(member)])
-    damage += _blank_hosts(survey)
+    about_down = _findings_about(down, findings)
     copies = serving_copies(survey, findings)
-    # A member that serves another cluster is missing from this one, whose intact members may then lack a quorum.
-    strays = [it for it in findings if it.code == "other-cluster" and it.subject not in names] if down else []
-    damage += [*copies, *strays]
+    strays = _strays(down, findings)
+    damage = [*_damage_of(survey, down, about_down), *copies, *strays]
     broken = {finding.subject for finding in damage}
     intact = [member for member in down if member.reachable and member.name not in broken]
-    # etcd starts with a server certificate for the wrong names, but then no client accepts it.
-    unanswered = {member.name for member in intact if is_running(member) and member.known_live is None}
-    unknown_hosts = {member.host for member in survey.members if member.known_config is None}
+
     # A lost or damaged minority does not explain why the other members are down too.
+    size = len(survey.members) + len(survey.powered_off)
     lost = len(down) - len(intact) + len(survey.powered_off) + len({finding.subject for finding in strays})
-    too_few_left = 2 * lost >= len(survey.members) + len(survey.powered_off)
+    loss_or_damage = None
+    if 2 * lost >= size or not intact:
+        loss_or_damage = _lost_or_damaged(down, about_down, damage)
+
+    # The first that applies is the cause.
     return (
         _measured_obstacle(survey, findings, about_down)
         or _stopped_on_purpose(survey, down)
-        or _first(("manifest-damaged",), [it for it in findings if it.subject in unknown_hosts])
-        or (_lost_or_damaged(down, about_down, damage) if too_few_left or not intact else None)
+        or _damaged_manifest(survey, findings)
+        or loss_or_damage
         or _first(("copied-disk",), copies)  # its original gets no messages, although its files are intact
         or _scaled_away(intact, about_down)
         or _dropped(survey, intact)
         or _first(_MEASURED, _not_prevented(intact, about_down))
         or _first((*_SUPERVISOR, *_ENDINGS), about_down)
-        or _first(("certificate-name-mismatch",), [it for it in about_down if it.subject in unanswered])
+        or _rejected_by_clients(intact, about_down)
         or _without_known_fault(survey, intact, about_down)
         or _first(_DAMAGE_WHILE_SERVING, [*_damage_while_serving(survey)])
         or _beyond_etcd(survey, findings)
     )
+
+
+def _names_and_hosts(members: Sequence[MemberEvidence]) -> set[str]:
+    return {member.name for member in members} | {member.host for member in members}
+
+
+def _findings_about(down: Sequence[MemberEvidence], findings: Sequence[Finding]) -> list[Finding]:
+    """Return the warnings and dangers that may explain why these members are down."""
+    subjects = _names_and_hosts(down)
+    return [
+        finding
+        for finding in findings
+        if finding.subject in subjects and finding.level != "info" and not _restates_an_exit(finding, down)
+    ]
+
+
+def _strays(down: Sequence[MemberEvidence], findings: Sequence[Finding]) -> list[Finding]:
+    """Return the findings on members that serve another cluster, while some of this one are down.
+
+    Such a member is missing from this cluster, whose intact members may then lack a quorum.
+    """
+    if not down:
+        return []
+    subjects = _names_and_hosts(down)
+    return [finding for finding in findings if finding.code == "other-cluster" and finding.subject not in subjects]
+
+
+def _damage_of(survey: Survey, down: Sequence[MemberEvidence], about_down: Sequence[Finding]) -> list[Finding]:
+    """Return the damage that keeps members down: what their files show, what their logs show, and hosts without etcd."""
+    in_files = [finding for finding in about_down if _stops_its_member(finding, down)]
+    crashed = [member for member in down if crashed_on_unread_files(member)]
+    return [*in_files, *_damage_in_logs(crashed), *_blank_hosts(survey)]
+
+
+def _damaged_manifest(survey: Survey, findings: Sequence[Finding]) -> Cause | None:
+    """Return the cause if a manifest is damaged on a host whose etcd settings are unknown."""
+    hosts = {member.host for member in survey.members if member.known_config is None}
+    return _first(("manifest-damaged",), [finding for finding in findings if finding.subject in hosts])
+
+
+def _rejected_by_clients(intact: Sequence[MemberEvidence], findings: Sequence[Finding]) -> Cause | None:
+    """Return the cause if etcd runs with a server certificate for the wrong names, which no client accepts."""
+    unanswered = {member.name for member in intact if is_running(member) and member.known_live is None}
+    return _first(("certificate-name-mismatch",), [finding for finding in findings if finding.subject in unanswered])
 
 
 def states(cause: Cause | None, finding: Finding) -> bool:
