@@ -99,50 +99,41 @@ def decide(
     """
     mount_findings = hidden_data.findings(survey)
     survey = hidden_data.without_bare_disks(survey)
-    views = cluster_views(survey)
-    torn_tails: tuple[Finding, ...] = ()
-    if len(views) == 1:
-        survey, torn_tails = drop_torn_tails(survey, views[0])
-        views = cluster_views(survey) if torn_tails else views
+    survey, views, torn_tails = _without_torn_tails(survey)
+
+    # Choose a timeline, and find what can be done with it.
     cases = [evaluate_timeline(survey, view, keep_source) for view in views]
     case, choice = choose_timeline(survey, cases)
     cluster = case.cluster
     observed = _observe(survey, case, cases, choice, was_serving=was_serving)
     if salvages.reach_served_revision(survey, cluster, observed.sources):
         case = replace(case, findings=tuple(finding for finding in case.findings if finding.code != "revision-ahead"))
-    findings = (
-        *mount_findings,
-        *cluster.findings,
-        *torn_tails,
-        *case.findings,
-        *observed.live.findings,
-        *empty_data.findings(survey),
-        *member_findings(survey, cluster),
-        *start_findings.findings(survey),
-        *packing.findings(survey),
-        *stores.findings(survey, case.findings),
-        *_search_findings(survey, observed),
-    )
-    findings = _without_symptoms_of_a_cut_wal(survey, observed.live, findings)
-    findings = start_checks.with_overrides(findings, survey.ignored_checks)
-    findings = start_checks.with_preparations(findings, survey.members)
+    findings = _all_findings(survey, case, observed, mount_findings, torn_tails)
     observed = replace(observed, hazards=model.hazards_among(findings))
+
+    # One rule matches. The rest explains its outcome, and adds what that outcome needs.
     rule = rule_for(observed.facts)
     quorum_proof = _quorum_proof(survey, case)
-    outcome = model.HEALTHY if rule.code == "live-at-risk" else rule.outcome  # neither calls for a recovery
-    from_source = observed.sources and outcome in (model.REBUILD, model.UNDECIDED)
-    set_aside = rolled_back.writes_missing_from(survey, observed.sources[0] if from_source else None)
+    set_aside = rolled_back.writes_missing_from(survey, _proposed_source(rule, observed))
     summary, proof = _explain_rule(rule, observed, survey, cluster, quorum_proof, rolled_back.format_caveat(set_aside))
-    refusal, rebuild_refusal = find_refusals(survey, cluster, outcome)
-    if rule.outcome == model.START_AS_IS and observed.start and not refusal.text:
-        refusal = failed_start.refusal(survey, observed.start.members, observed.sources) or refusal
-    candidates = observed.candidates
-    if observed.disagreement and outcome == model.UNDECIDED:
-        candidates = source_list.with_disagreement(survey, cluster, candidates, observed.disagreement)
-        if not observed.live.serving:  # the operator must now choose, and the missed writes may be on such a disk
-            candidates = excluded_disks.append(candidates, excluded_disks.candidates(survey, cases))
-    divergent = source_list.of_divergent_timelines(survey, case, cases) if rule.outcome == model.REBUILD else []
-    candidates = [*candidates, *divergent]
+    refusal, rebuild_refusal = find_refusals(survey, cluster, _recovery_outcome(rule))
+    candidates = _after_cross_check(survey, cluster, cases, rule, observed)
+
+    start = None
+    no_start_code: NoStartCode = ""
+    divergent: list[Candidate] = []
+    startable: tuple[str, ...] = ()
+    if rule.outcome == model.START_AS_IS:
+        start = observed.start
+        if start and not refusal.text:
+            refusal = failed_start.refusal(survey, start.members, observed.sources) or refusal
+    elif rule.outcome == model.REBUILD:
+        divergent = source_list.of_divergent_timelines(survey, case, cases)
+        if observed.no_start:
+            no_start_code = observed.no_start.code
+    elif rule.outcome == model.REPLACE_MEMBERS:
+        startable = startable_members(observed.live, survey, cluster)
+
     return Verdict(
         kind=rule.outcome,
         cluster=cluster_name(survey.cluster, cluster.cluster_id),
@@ -151,8 +142,8 @@ def decide(
         summary=summary,
         proof=proof,
         findings=findings,
-        start=observed.start if rule.outcome == model.START_AS_IS else None,
-        sources=source_list.to_sources(candidates, only_set_aside),
+        start=start,
+        sources=source_list.to_sources([*candidates, *divergent], only_set_aside),
         unsurveyed=cluster.unsurveyed,
         refusal=refusal.text,
         refusal_hint=refusal.hint,
@@ -165,8 +156,8 @@ def decide(
         tie=cluster.tie,
         rule=rule.letter,
         rule_code=rule.code,
-        no_start_code=observed.no_start.code if observed.no_start and rule.outcome == model.REBUILD else "",
-        startable=startable_members(observed.live, survey, cluster) if rule.outcome == model.REPLACE_MEMBERS else (),
+        no_start_code=no_start_code,
+        startable=startable,
         outliers=observed.live.outliers if rule.letter == "C" else (),
         rolled_back_writes=set_aside,
         since=find_origin(cluster),
@@ -175,6 +166,73 @@ def decide(
         first_source_by=observed.first_source_by,
         divergent_sources=tuple(candidate.id for candidate in divergent),
     )
+
+
+def _without_torn_tails(survey: Survey) -> tuple[Survey, Sequence[ClusterView], tuple[Finding, ...]]:
+    """Return the survey without the torn ends of its WALs, its cluster views, and the findings on those ends.
+
+    If the disks allow several views, nothing is dropped.
+    """
+    views = cluster_views(survey)
+    if len(views) != 1:
+        return survey, views, ()
+    survey, torn_tails = drop_torn_tails(survey, views[0])
+    if torn_tails:
+        views = cluster_views(survey)
+    return survey, views, torn_tails
+
+
+def _all_findings(
+    survey: Survey,
+    case: TimelineCase,
+    observed: _Observed,
+    mount_findings: Sequence[Finding],
+    torn_tails: Sequence[Finding],
+) -> tuple[Finding, ...]:
+    """Return the verdict's findings. The last two arguments are about what was taken out of ``survey``."""
+    findings = (
+        *mount_findings,
+        *case.cluster.findings,
+        *torn_tails,
+        *case.findings,
+        *observed.live.findings,
+        *empty_data.findings(survey),
+        *member_findings(survey, case.cluster),
+        *start_findings.findings(survey),
+        *packing.findings(survey),
+        *stores.findings(survey, case.findings),
+        *_search_findings(survey, observed),
+    )
+    findings = _without_symptoms_of_a_cut_wal(survey, observed.live, findings)
+    findings = start_checks.with_overrides(findings, survey.ignored_checks)
+    return start_checks.with_preparations(findings, survey.members)
+
+
+def _recovery_outcome(rule: Rule) -> model.Outcome:
+    """Return a rule's outcome as far as a recovery is concerned. A serving cluster needs none, even if it is at risk."""
+    if rule.code == "live-at-risk":
+        return model.HEALTHY
+    return rule.outcome
+
+
+def _proposed_source(rule: Rule, observed: _Observed) -> Source | None:
+    """Return the source that the verdict recommends or offers first, or None if it calls for no rebuild."""
+    if observed.sources and _recovery_outcome(rule) in (model.REBUILD, model.UNDECIDED):
+        return observed.sources[0]
+    return None
+
+
+def _after_cross_check(
+    survey: Survey, cluster: ClusterView, cases: Sequence[TimelineCase], rule: Rule, observed: _Observed
+) -> Sequence[Candidate]:
+    """Return the candidates, corrected and completed if the two counts disagree and the operator must choose."""
+    if not observed.disagreement or _recovery_outcome(rule) != model.UNDECIDED:
+        return observed.candidates
+    candidates = source_list.with_disagreement(survey, cluster, observed.candidates, observed.disagreement)
+    if observed.live.serving:
+        return candidates
+    # The missed writes may be on an excluded disk.
+    return excluded_disks.append(candidates, excluded_disks.candidates(survey, cases))
 
 
 def _without_symptoms_of_a_cut_wal(survey: Survey, live: LiveState, findings: Sequence[Finding]) -> tuple[Finding, ...]:
