@@ -17,6 +17,7 @@ from requorum.deployments.existing.values import ExistingDeployment
 from requorum.deployments.process.values import ProcessDeployment
 from requorum.deployments.staticpod.values import StaticPodDeployment
 from requorum.deployments.systemd.values import SystemdDeployment
+from requorum.deployments.traits import Traits
 from requorum.deployments.values import SPEC_TYPES, AnySpec, Deployment, DeploymentInfo, DeploymentSpec
 from requorum.deployments.workload.values import WorkloadDeployment, WorkloadSpec
 from requorum.hosts.connection import LocalConnection
@@ -119,6 +120,7 @@ class ToyDeployment:
     user: ClassVar[str] = ""
     units: ClassVar[tuple[str, ...]] = ()
     takes_variables: ClassVar[bool] = False
+    traits: ClassVar[Traits] = Traits()
 
 
 def test_new_kind_needs_only_a_type_a_driver_and_runbook_commands(monkeypatch: pytest.MonkeyPatch) -> None:

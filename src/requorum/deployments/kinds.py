@@ -291,11 +291,6 @@ def read_stopped_engine(host: Connection, failure: Exception) -> Daemon | None:
     return supervision.read_stopped_docker(host) if isinstance(failure, EngineError) else None
 
 
-def container_stop_command(deployment: Deployment) -> tuple[str, ...]:
-    """Return the command that stops a member whose engine would restart it after a signal, or an empty tuple."""
-    return (deployment.engine, "stop", deployment.name) if isinstance(deployment, ExistingDeployment) else ()
-
-
 def direct_mounts(host: Connection, deployment: Deployment) -> tuple[str, ...] | None:
     """Return the host paths whose present owners and modes can deny a container's etcd, or None if it is on the host."""
     if not deployment.image:

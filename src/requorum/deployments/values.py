@@ -1,12 +1,13 @@
 """The types that describe a deployment, both as an inventory specifies it and as it is discovered on a host.
 
-Code outside this package should prefer these protocols to a check of the kind. Not every kind can be specified
-in an inventory: a container that a systemd unit creates is discovered through that unit.
+General code reads these protocols and a deployment's :class:`Traits`, and never checks the kind. Not every kind can be
+specified in an inventory: a container that a systemd unit creates is discovered through that unit.
 """
 
 from __future__ import annotations
 
-from collections.abc import Mapping
+from collections.abc import Callable, Mapping
+from dataclasses import replace
 from typing import Protocol, Union
 
 from requorum.deployments.container.values import ContainerDeployment
@@ -15,9 +16,9 @@ from requorum.deployments.process.values import ProcessDeployment, ProcessSpec
 from requorum.deployments.run_names import MANUAL_FENCE_PREFIX as MANUAL_FENCE_PREFIX
 from requorum.deployments.staticpod.values import StaticPodDeployment, StaticPodSpec
 from requorum.deployments.systemd.values import SystemdDeployment, UnitSpec
+from requorum.deployments.traits import Traits
 from requorum.deployments.workload.values import WorkloadDeployment, WorkloadSpec
 from requorum.hosts.ssh.address import Address
-from requorum.hosts.workload_target import Target
 
 AnySpec = Union[ProcessSpec, UnitSpec, StaticPodSpec, WorkloadSpec, ContainerSpec]
 Deployment = Union[
@@ -50,6 +51,10 @@ class DeploymentSpec(Protocol):
         """Whether requorum reaches the member through a helper pod or container."""
 
     @property
+    def needs_local_binaries(self) -> bool:
+        """Whether etcd runs with the operator's binaries, because nothing on its host says which to use."""
+
+    @property
     def assumed_deployment(self) -> Deployment | None:
         """The deployment that the inventory describes, or None if it cannot be determined without querying the host."""
 
@@ -59,6 +64,10 @@ class DeploymentSpec(Protocol):
 
 class DeploymentInfo(Protocol):
     """A deployment as discovered on a host."""
+
+    @property
+    def traits(self) -> Traits:
+        """What sets this deployment apart from an etcd that runs directly on its host."""
 
     @property
     def named(self) -> AnySpec:
@@ -135,48 +144,13 @@ def default_spec(address: Address) -> AnySpec:
     return WorkloadSpec() if address.workload else UnitSpec()
 
 
-def has_fixed_settings(deployment: DeploymentInfo | None) -> bool:
-    """Return whether a member always starts with the settings of its installer, even during a run."""
-    return deployment.fixed if isinstance(deployment, SystemdDeployment) else isinstance(deployment, ExistingDeployment)
+def traits_of(deployment: DeploymentInfo | None) -> Traits:
+    """Return a deployment's traits, or the defaults if the deployment is unknown."""
+    return deployment.traits if deployment else Traits()
 
 
-def is_plain_process(deployment: DeploymentInfo | DeploymentSpec) -> bool:
-    """Return whether only the operator or requorum starts the member, with the operator's binaries."""
-    return not (deployment.supervised or deployment.in_helper)
-
-
-def as_static_pod(deployment: DeploymentInfo | None) -> StaticPodDeployment | None:
-    """Return the deployment if kubelet runs it from a manifest, for code about kubelet or kubeadm."""
-    return deployment if isinstance(deployment, StaticPodDeployment) else None
-
-
-def target_of(deployment: DeploymentInfo | None) -> Target | None:
-    """Return the pod or container of a member that is reached through a helper."""
-    return deployment.target if isinstance(deployment, WorkloadDeployment) else None
-
-
-def scaled_down_to(deployment: DeploymentInfo | None) -> int | None:
-    """Return the replica count if it leaves a member's pod out."""
-    return deployment.replicas if isinstance(deployment, WorkloadDeployment) and not deployment.wanted else None
-
-
-def missing_claim(deployment: DeploymentInfo | None) -> str:
-    """Return the claim for a pod's data dir if it was deleted or has no volume, or else an empty string."""
-    return deployment.missing_claim if isinstance(deployment, WorkloadDeployment) else ""
-
-
-def engine_and_container(deployment: DeploymentInfo | None) -> tuple[str, str] | None:
-    """Return the engine's client and the container's name, if the same container is stopped and started each time."""
-    return (deployment.engine, deployment.name) if isinstance(deployment, ExistingDeployment) else None
-
-
-def config_and_log(deployment: DeploymentInfo | None) -> tuple[str, str] | None:
-    """Return the config file and the server log with which an operator starts a plain process."""
-    return (deployment.config, deployment.log) if isinstance(deployment, ProcessDeployment) else None
-
-
-def container_definition(deployment: DeploymentInfo | None) -> str:
-    """Return the file on the member's host that defines its container, or an empty string if there is none."""
+def with_node_address(deployment: Deployment, rewrite: Callable[[str], str]) -> Deployment:
+    """Return a deployment with ``rewrite`` applied to its node's address, if it records one."""
     if isinstance(deployment, StaticPodDeployment):
-        return deployment.manifest
-    return deployment.run_at if isinstance(deployment, ContainerDeployment) else ""
+        return replace(deployment, node_ip=rewrite(deployment.node_ip))
+    return deployment

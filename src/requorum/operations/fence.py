@@ -13,7 +13,7 @@ from requorum.base.shell.shellwords import quote
 from requorum.deployments import kinds, kubelet
 from requorum.deployments.controlplane import components
 from requorum.deployments.run_names import held_by, is_power_run
-from requorum.deployments.values import MANUAL_FENCE_PREFIX, is_plain_process
+from requorum.deployments.values import MANUAL_FENCE_PREFIX
 from requorum.hosts.connection import Connection
 from requorum.hosts.parallel import parallel_map
 from requorum.hosts.system import files
@@ -273,7 +273,7 @@ def _lift(names: Sequence[str], is_finished: leftover_fences.IsFinished, connect
                 driver.start(connection, target.deployment, Path("etcd"))  # the binary is in the image
             advice = (
                 ""
-                if not is_plain_process(target.deployment)
+                if not target.deployment.traits.manual_start
                 else " (no service manager runs this etcd, so start it manually)"
             )
             affected.append(f"etcd{advice}")

@@ -13,7 +13,7 @@ from requorum.base.messages.hint import Hint
 from requorum.base.messages.suggestion import suggest
 from requorum.base.runtime.polling import attempts
 from requorum.deployments import kinds, units
-from requorum.deployments.values import has_fixed_settings
+from requorum.deployments.values import traits_of
 from requorum.hosts.connection import Connection
 from requorum.hosts.system import processes
 from requorum.operations import plan as plans
@@ -57,7 +57,7 @@ def harden(world: ClusterAccess, operator: Operator, *, restart: bool = False) -
     for evidence in check.bootstrapping_members(assessment.survey):
         if deployment := evidence.known_deployment:
             units.require_editable(world.connections[evidence.host], deployment, {"initial-cluster-state": "existing"})
-        if has_fixed_settings(evidence.known_deployment):
+        if traits_of(evidence.known_deployment).fixed_settings:
             raise Refused(
                 f"{evidence.name} runs in a container whose settings requorum does not edit",
                 code="not-applicable",

@@ -12,7 +12,6 @@ from requorum.base.errors import RequorumError, Unreachable, UsageError
 from requorum.base.messages.long_lists import abridged
 from requorum.base.runtime.polling import attempts
 from requorum.base.shell.shellwords import quote
-from requorum.deployments.values import is_plain_process
 from requorum.hosts.connection import Connections
 from requorum.hosts.etcd_programs import binaries
 from requorum.hosts.etcd_programs.binaries import Binaries
@@ -201,7 +200,7 @@ def open_cluster(at: HostSelection, powered_off: Sequence[str] = ()) -> Iterator
     inventory = at.inventory()
     for note, names in _group_notes(inventory.notes).items():
         at.tell(f"note: {abridged(names) + ': ' if names else ''}{note}")
-    plain = any(is_plain_process(host.etcd) for host in inventory.hosts)
+    plain = any(host.etcd.needs_local_binaries for host in inventory.hosts)
     _require_linux_binaries(at, plain=plain)
     local_binaries = find_binaries(at.etcd_dir, inventory) if plain or at.etcd_dir else None
     addresses = {host.name: host.address for host in inventory.hosts}
@@ -303,7 +302,7 @@ def binaries_for_plan(plan: "Plan", at: HostSelection) -> Binaries | None:
 
     ``at.etcd_dir`` overrides the directory stored in the plan.
     """
-    plain = any(is_plain_process(member.deployment) for member in plan.members)
+    plain = any(member.deployment.named.needs_local_binaries for member in plan.members)
     _require_linux_binaries(at, plain=plain)
     if at.etcd_dir:
         return binaries.find([str(at.etcd_dir)])

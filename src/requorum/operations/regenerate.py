@@ -33,7 +33,7 @@ from requorum.runs.support.replaced_files import File
 from requorum.survey.datafiles import workspace
 from requorum.survey.datafiles.files import files_of
 from requorum.survey.evidence.kubeadm import KUBELET, KUBELET_CONF, ROOT, HostRepair, Installation, Lifetime, Reissue
-from requorum.survey.evidence.model import Survey, as_static_pod
+from requorum.survey.evidence.model import Survey
 from requorum.survey.kubernetes.fields import Object, mapping, text
 from requorum.survey.member import kubeadm
 from requorum.survey.readers import node_files
@@ -105,7 +105,7 @@ def may_start_etcd(judged: SurveyAndVerdict, host: str) -> bool:
     member = next((it for it in members if it.host == host), None)
     if member is None or is_running(member):
         return True
-    if member.known_deployment and not as_static_pod(member.known_deployment):
+    if member.known_deployment and not member.known_deployment.traits.needs_kubelet:
         return True
     if judged.verdict.has_quorum:
         return all(

@@ -1,7 +1,6 @@
 """Choose the etcd settings for each member's first start, and decide whether to stagger the members' starts."""
 
 from requorum.plans.model import Plan, PlanMember
-from requorum.survey.evidence.model import has_fixed_settings
 
 CORRUPT_CHECK = "experimental-initial-corrupt-check"
 
@@ -11,7 +10,7 @@ def permanent_settings(plan: Plan, member: PlanMember) -> dict[str, str]:
 
     If the data dir is wiped later, these settings make etcd refuse to start instead of bootstrapping a new cluster.
     """
-    if has_fixed_settings(member.deployment):
+    if member.deployment.traits.fixed_settings:
         return {}
     if plan.kind == "replace member":
         return {"initial-cluster": plan.initial_cluster, "initial-cluster-state": "existing"}

@@ -8,7 +8,7 @@ from requorum.base.messages.hint import Hint, join_hints
 from requorum.base.messages.long_lists import group_subjects
 from requorum.base.messages.suggestion import suggest
 from requorum.base.shell.shellwords import quote
-from requorum.survey.evidence.model import Daemon, Ending, MemberEvidence, Survey, as_static_pod
+from requorum.survey.evidence.model import Daemon, Ending, MemberEvidence, Survey, traits_of
 from requorum.verdict.cause import has_failed
 from requorum.verdict.checks.live_cluster import may_be_serving
 from requorum.verdict.checks.start import lacks_space_for_kubelet
@@ -66,7 +66,7 @@ def _lasting_causes(member: MemberEvidence, verdict: Verdict) -> list[str]:
     """Return the codes of the findings that say why a member's etcd has failed, and would fail again."""
     codes, cause, ending = [], verdict.cause, member.ending or Ending()
     # kubelet often gets past a leftover sandbox by itself. Any other reason why it cannot run a pod outlasts a run.
-    if member.hindrance and as_static_pod(member.known_deployment) and not ending.leftover_sandbox:
+    if member.hindrance and traits_of(member.known_deployment).needs_kubelet and not ending.leftover_sandbox:
         codes.append("start-blocked")
     if cause is None:
         return codes

@@ -4,7 +4,6 @@ from collections.abc import Sequence
 
 from requorum.base.messages.phrases import format_duration
 from requorum.plans.model import Plan, PlanMember
-from requorum.survey.evidence.model import missing_claim
 
 FIXED_SECONDS, POD_SECONDS, BYTES_PER_SECOND = 15, 30, 25e6
 """Conservative inputs for estimating a recovery's duration, based on measurements with ``./dev bench lab``."""
@@ -36,7 +35,7 @@ def announcement(plan: Plan) -> str:
         lines.append(f"To {verb} {plan.cluster}, these stopped services will be kept down:")
         lines += _format_by_host(to_fence)
     started = [member for member in plan.members if member.role != "left out"]
-    if claims := [claim for member in started if (claim := missing_claim(member.deployment))]:
+    if claims := [claim for member in started if (claim := member.deployment.traits.missing_claim)]:
         lines.append(f"New, empty volumes will be created for {', '.join(claims)}. A rollback keeps them.")
     if serving := plan.repairs.serving:
         lines.append(f"etcd may be serving on {', '.join(serving)}. Its clients have an outage until the run ends.")

@@ -86,7 +86,7 @@ def _remaining_members(plan: Plan) -> tuple[PlanMember, ...]:
 
 def _members_to_hand_back(plan: Plan) -> tuple[PlanMember, ...]:
     running = [member for member in plan.members if member in plan.started or member.rejoins]
-    return tuple(member for member in running if member.deployment.in_helper and member.role != "keep")
+    return tuple(member for member in running if member.deployment.traits.handed_back and member.role != "keep")
 
 
 HAND_BACK: Outline = [("return the members to their own pods or containers", "hand back", _members_to_hand_back)]

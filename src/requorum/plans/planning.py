@@ -167,7 +167,7 @@ def _members_without_binaries(survey: Survey) -> set[str]:
         for member in survey.members
         if (member.known_tools is None or member.known_tools.in_container)
         and member.known_deployment
-        and (member.known_deployment.supervised or member.known_deployment.in_helper)
+        and not member.known_deployment.named.needs_local_binaries
     }
 
 

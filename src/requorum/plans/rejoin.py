@@ -14,7 +14,7 @@ from requorum.base.messages.phrases import join_names
 from requorum.base.messages.suggestion import Suggestion, on_host, suggest
 from requorum.base.shell.shellwords import quote
 from requorum.plans import names
-from requorum.survey.evidence.model import HostEvidence, MemberEvidence, Peer, Survey, as_static_pod
+from requorum.survey.evidence.model import HostEvidence, MemberEvidence, Peer, Survey, traits_of
 
 KUBEADM = "kubeadm"
 _RUNTIMES = {"containerd", "crio", "cri-dockerd"}
@@ -250,7 +250,7 @@ def _host_evidence(survey: Survey, host: str) -> HostEvidence | None:
 
 
 def _is_stacked(member: MemberEvidence, host: HostEvidence | None) -> bool:
-    return bool(as_static_pod(member.known_deployment) and host and host.pods)
+    return bool(traits_of(member.known_deployment).manifest and host and host.pods)
 
 
 def _case_for(survey: Survey, host: str, inventory: InventoryFile | None) -> _Case | None:

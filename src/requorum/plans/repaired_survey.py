@@ -5,7 +5,14 @@ from dataclasses import replace
 from requorum.plans.repairs import VALIDITY_SECONDS
 from requorum.survey.evidence.kubeadm import KUBELET, HostRepair, Repair, addresses_in, substitute
 from requorum.survey.evidence.member_state import state_of
-from requorum.survey.evidence.model import Certificate, HostEvidence, MemberEvidence, Survey, Unknown, as_static_pod
+from requorum.survey.evidence.model import (
+    Certificate,
+    HostEvidence,
+    MemberEvidence,
+    Survey,
+    Unknown,
+    with_node_address,
+)
 
 _NEED_ETCD = ("api server", "endpoint", "component down", "node", "runtime down", "kubelet down")
 """The faults that say nothing once a run has stopped everything."""
@@ -64,10 +71,10 @@ def _member(member: MemberEvidence, repair: Repair) -> MemberEvidence:
         peers=tuple(probe for probe in member.start.peers if moves.keys().isdisjoint(addresses_in(probe.url))),
     )
     member = replace(member, start=start, certificates=_certificates(member.certificates, own, member.clock))
-    config, deployment = member.known_config, as_static_pod(member.known_deployment)
-    if config is None or deployment is None:
+    config, deployment = member.known_config, member.known_deployment
+    if config is None or deployment is None or not deployment.traits.manifest:
         return member
-    edited = {old: moves[old] for edit in own.edits if edit.path == deployment.manifest for old in edit.old}
+    edited = {old: moves[old] for edit in own.edits if edit.path == deployment.traits.manifest for old in edit.old}
     config = replace(
         config,
         endpoint=substitute(config.endpoint, edited),
@@ -77,7 +84,8 @@ def _member(member: MemberEvidence, repair: Repair) -> MemberEvidence:
         listen_urls=tuple(substitute(url, edited) for url in config.listen_urls),
     )
     moved = {move.old: move.new for move in repair.moves if move.host == member.host}
-    return replace(member, config=config, deployment=replace(deployment, node_ip=substitute(deployment.node_ip, moved)))
+    deployment = with_node_address(deployment, lambda address: substitute(address, moved))
+    return replace(member, config=config, deployment=deployment)
 
 
 def with_states_of(surveyed: Survey, predicted: Survey) -> Survey:

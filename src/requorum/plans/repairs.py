@@ -36,7 +36,7 @@ from requorum.survey.evidence.kubeadm import (
     Reissue,
     Repair,
 )
-from requorum.survey.evidence.model import MemberEvidence, Survey, as_static_pod
+from requorum.survey.evidence.model import MemberEvidence, Survey, traits_of
 from requorum.survey.evidence.node import OF_RUNTIME, REPAIRABLE, NodeFacts
 from requorum.verdict.checks import node
 from requorum.verdict.checks.clocks import suspected_clock_error
@@ -200,17 +200,13 @@ def _address_problem(survey: Survey, host: Installation, addresses: Mapping[str,
     if not (new := addresses.get(host.host)):
         return None
     member, own = _member_on(survey, host.host), _own_addresses(survey, host)
-    if host.obstacle == "other-installer" or (member and not _is_static_pod(member)):
+    if host.obstacle == "other-installer" or (member and not traits_of(member.known_deployment).manifest):
         return repair_advice.address_without_kubeadm(host.host, member, [old for old in own if old != new], new)
     if host.addresses and new not in host.addresses and "address" not in survey.ignored_checks:
         return repair_advice.not_local(host, new)
     if own and not any((":" in old) == (":" in new) for old in own):
         return repair_advice.other_family(host.host, new)
     return None
-
-
-def _is_static_pod(member: MemberEvidence) -> bool:
-    return as_static_pod(member.known_deployment) is not None
 
 
 def _edits(host: Installation, moves: Sequence[Move]) -> Iterator[Edit]:

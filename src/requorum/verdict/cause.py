@@ -14,7 +14,7 @@ from requorum.base.messages.phrases import join_names
 from requorum.base.shell import shellwords
 from requorum.survey.evidence.advice import advice_for
 from requorum.survey.evidence.member_state import members_without_etcd, state_of
-from requorum.survey.evidence.model import MANUAL_FENCE_PREFIX, MemberEvidence, Survey, missing_claim
+from requorum.survey.evidence.model import MANUAL_FENCE_PREFIX, MemberEvidence, Survey, traits_of
 from requorum.verdict.checks import node
 from requorum.verdict.checks.live_cluster import crashed_on_unread_files, own_disk_conflict
 from requorum.verdict.cluster import shutdown_record
@@ -387,7 +387,7 @@ def _describe_missing_dbs(members: Sequence[MemberEvidence]) -> str:
     if all(member.absent for member in members):
         has_files = any(member.found_data_dirs for member in members)
         return "a data dir was found, but no etcd" if has_files else "neither etcd nor a data dir was found"
-    claims = [claim for member in members if (claim := missing_claim(member.known_deployment))]
+    claims = [claim for member in members if (claim := traits_of(member.known_deployment).missing_claim)]
     if not claims:
         return FILE_DAMAGE["db-missing"]
     text = f"the claim {claims[0]} has" if len(claims) == 1 else f"the claims {join_names(claims)} have"

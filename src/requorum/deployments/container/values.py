@@ -6,6 +6,7 @@ from dataclasses import dataclass, replace
 from typing import ClassVar, Literal
 
 from requorum.deployments.systemd.values import SystemdDeployment, UnitSpec
+from requorum.deployments.traits import Traits
 from requorum.etcd.versions import from_image
 
 
@@ -80,6 +81,10 @@ class ContainerDeployment:
     programs_in: ClassVar[str] = ""
     sealed_by: ClassVar[str] = ""
     takes_variables: ClassVar[bool] = False
+
+    @property
+    def traits(self) -> Traits:
+        return Traits(listening_units=self.units, definition=self.run_at)
 
     @property
     def named(self) -> UnitSpec:

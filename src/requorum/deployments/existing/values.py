@@ -8,6 +8,7 @@ from dataclasses import dataclass
 from pathlib import Path
 from typing import ClassVar, Literal
 
+from requorum.deployments.traits import Traits
 from requorum.deployments.workload.values import FENCE_NOTE as FENCE_NOTE
 
 
@@ -18,6 +19,7 @@ class ContainerSpec:
     name: str = ""
 
     keys: ClassVar[tuple[str, ...]] = ("name",)
+    needs_local_binaries: ClassVar[bool] = False
     supervised: ClassVar[bool] = True
     in_helper: ClassVar[bool] = False
     assumed_deployment: ClassVar[None] = None
@@ -64,6 +66,10 @@ class ExistingDeployment:
     programs_in: ClassVar[str] = ""
     sealed_by: ClassVar[str] = ""
     takes_variables: ClassVar[bool] = False
+
+    @property
+    def traits(self) -> Traits:
+        return Traits(listening_units=self.units, fixed_settings=True, container=self.name, engine=self.engine)
 
     @property
     def named(self) -> ContainerSpec:

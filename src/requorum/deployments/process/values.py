@@ -7,6 +7,8 @@ from dataclasses import dataclass
 from pathlib import Path
 from typing import ClassVar, Literal
 
+from requorum.deployments.traits import Traits
+
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class ProcessSpec:
@@ -16,6 +18,7 @@ class ProcessSpec:
     log: str
 
     keys: ClassVar[tuple[str, ...]] = ("config", "log")
+    needs_local_binaries: ClassVar[bool] = True
     supervised: ClassVar[bool] = False
     in_helper: ClassVar[bool] = False
 
@@ -68,6 +71,10 @@ class ProcessDeployment:
 
     def upgrade(self, _: str, __: str) -> str:
         return ""  # --etcd-dir selects the binary
+
+    @property
+    def traits(self) -> Traits:
+        return Traits(manual_start=("etcd", "--config-file", self.config), log=self.log)
 
     @property
     def named(self) -> ProcessSpec:

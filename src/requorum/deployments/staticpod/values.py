@@ -7,6 +7,7 @@ from dataclasses import dataclass, field
 from pathlib import Path
 from typing import ClassVar, Literal
 
+from requorum.deployments.traits import Traits
 from requorum.etcd.versions import from_image
 from requorum.hosts.system.ending import Ending
 
@@ -21,6 +22,7 @@ class StaticPodSpec:
     manifest: str = ""
 
     keys: ClassVar[tuple[str, ...]] = ("manifest",)
+    needs_local_binaries: ClassVar[bool] = False
     supervised: ClassVar[bool] = True
     in_helper: ClassVar[bool] = False
     assumed_deployment: ClassVar[None] = None
@@ -88,6 +90,18 @@ class StaticPodDeployment:
 
     def upgrade(self, version: str, host: str) -> str:
         return f"change the image in {self.manifest} on {host} to etcd {version}"
+
+    @property
+    def traits(self) -> Traits:
+        return Traits(
+            needs_kubelet=True,
+            definition=self.manifest,
+            manifest=self.manifest,
+            pod=self.pod,
+            runtime_socket=self.socket,
+            node=self.node,
+            node_ip=self.node_ip,
+        )
 
     @property
     def named(self) -> StaticPodSpec:

@@ -7,6 +7,8 @@ from dataclasses import dataclass
 from pathlib import Path
 from typing import ClassVar, Literal
 
+from requorum.deployments.traits import Traits
+
 DEFAULT_UNIT = "etcd.service"
 
 
@@ -17,6 +19,7 @@ class UnitSpec:
     unit: str = DEFAULT_UNIT
 
     keys: ClassVar[tuple[str, ...]] = ("unit",)
+    needs_local_binaries: ClassVar[bool] = False
     supervised: ClassVar[bool] = True
     in_helper: ClassVar[bool] = False
     assumed_deployment: ClassVar[None] = None
@@ -133,6 +136,10 @@ class SystemdDeployment:
 
     def upgrade(self, version: str, host: str) -> str:
         return f"install version {version} of etcd and etcdctl in {self.programs_in or '/usr/local/bin'} on {host}"
+
+    @property
+    def traits(self) -> Traits:
+        return Traits(listening_units=self.units, fixed_settings=self.fixed)
 
     @property
     def named(self) -> UnitSpec:

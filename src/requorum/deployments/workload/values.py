@@ -5,6 +5,7 @@ from __future__ import annotations
 from dataclasses import dataclass, field
 from typing import ClassVar, Literal
 
+from requorum.deployments.traits import Traits
 from requorum.hosts.system import helper
 from requorum.hosts.workload_target import Target
 
@@ -17,6 +18,7 @@ class WorkloadSpec:
     """The deployment of every host whose address names a pod or container."""
 
     keys: ClassVar[tuple[str, ...]] = ()
+    needs_local_binaries: ClassVar[bool] = False
     supervised: ClassVar[bool] = False
     in_helper: ClassVar[bool] = True
     assumed_deployment: ClassVar[None] = None
@@ -65,6 +67,16 @@ class WorkloadDeployment:
     sealed_by: ClassVar[str] = ""
     version: ClassVar[str] = ""
     takes_variables: ClassVar[bool] = True
+
+    @property
+    def traits(self) -> Traits:
+        return Traits(
+            handed_back=True,
+            target=self.target,
+            url_has_host_name=True,
+            scaled_down_to=None if self.wanted else self.replicas,
+            missing_claim=self.missing_claim,
+        )
 
     @property
     def named(self) -> WorkloadSpec:

@@ -28,6 +28,7 @@ SENT = (
     "deployments/__init__.py",
     "deployments/config.py",
     "deployments/run_names.py",
+    "deployments/traits.py",
     "deployments/values.py",
     "etcd/**/*.py",
     "hosts/__init__.py",

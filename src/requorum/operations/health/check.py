@@ -7,7 +7,7 @@ from typing import Literal
 from requorum.base.messages.reasons import reasons_of
 from requorum.base.messages.suggestion import Suggestion
 from requorum.base.messages.warning_codes import WarningCode
-from requorum.deployments.values import has_fixed_settings
+from requorum.deployments.values import traits_of
 from requorum.etcd import versions
 from requorum.inventory.inventory import Accepted
 from requorum.operations.health import backup_age, health
@@ -120,7 +120,7 @@ def evaluate(
         caution = ". Move the data to a volume before any upgrade"
         findings = [replace(it, text=it.text + caution) if it.name == "known-faults" else it for it in findings]
     if (bootstrapping := bootstrapping_members(survey)) and not lacks_volume:
-        is_fixed = any(has_fixed_settings(member.known_deployment) for member in bootstrapping)
+        is_fixed = any(traits_of(member.known_deployment).fixed_settings for member in bootstrapping)
         place = advice_for(bootstrapping[0], survey).settings_in or "the script or tool that starts etcd" * is_fixed
         manual_remedy = place and f"set it to 'existing' in {place}, if that is possible"
         findings.append(

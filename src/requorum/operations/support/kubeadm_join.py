@@ -26,7 +26,7 @@ from requorum.plans import join, rejoin
 from requorum.plans.join import JoinPlan, KubernetesNode, Secrets
 from requorum.runs.kubernetes.kubectl import ADMIN_KUBECONFIG, Kubectl
 from requorum.survey.evidence.kubeadm import CERTIFICATES, KUBECONFIGS, KUBELET_CONF, ROOT, Setup
-from requorum.survey.evidence.model import HostEvidence, MemberEvidence, Survey, as_static_pod
+from requorum.survey.evidence.model import HostEvidence, MemberEvidence, Survey, traits_of
 from requorum.survey.member import kubeadm
 
 PRIVATE = Path("/run/requorum-join")
@@ -65,8 +65,9 @@ def read_plan(connections: Connections, survey: Survey, host: str) -> JoinPlan:
     endpoint = join.endpoint_of(_kubectl(via, via_server, *configuration), host)
     nodes = _read_nodes(via, via_server)
     setup = _read_target(target, via_setup)
-    pods_of_others = [pod for member in others if (pod := as_static_pod(member.known_deployment))]
-    own = join.own_nodes(nodes, host, setup.node, evidence[host].addresses, {pod.node for pod in pods_of_others})
+    traits_of_others = [traits_of(member.known_deployment) for member in others]
+    nodes_of_others = {traits.node for traits in traits_of_others if traits.node}
+    own = join.own_nodes(nodes, host, setup.node, evidence[host].addresses, nodes_of_others)
     if own:  # local volumes and pods with a node selector refer to the old name
         known = [address for address in own[0].addresses if address in evidence[host].addresses]
         setup = replace(setup, node=own[0].name, address=next(iter(known), setup.address))
@@ -82,7 +83,7 @@ def read_plan(connections: Connections, survey: Survey, host: str) -> JoinPlan:
         server=endpoint if answers(target, endpoint) else via_server,
         port=_port_of(launch),
         data_dir=model.data_dir,
-        sets_node_ip=any(pod.node_ip for pod in pods_of_others),
+        sets_node_ip=any(traits.node_ip for traits in traits_of_others),
         tainted=any(node.tainted for node in nodes if node.name == via_setup.node),
         stale_nodes=() if finishing else tuple(node.name for node in own),
         leftover=old.id if old and not finishing else 0,

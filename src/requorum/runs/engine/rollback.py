@@ -98,7 +98,7 @@ def runs_again(context: Context, member: PlanMember) -> bool | None:
     """Return whether a member that was rolled back is running, or None if its host cannot tell."""
     try:
         deployment = member.deployment
-        was_started = deployment.in_helper and deployment.wanted
+        was_started = deployment.traits.handed_back and deployment.wanted
         if was_started and not kinds.driver_for(deployment).fenced_by(context.host(member), deployment):
             return bool(wait_until(lambda: is_running(context, member), _POD_START_SECONDS, 0.5))
         return is_running(context, member)

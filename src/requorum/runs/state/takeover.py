@@ -16,7 +16,7 @@ from requorum.base.messages.hint import Hint, join_hints
 from requorum.base.messages.suggestion import suggest
 from requorum.base.shell.shellwords import operands, quote
 from requorum.deployments import kinds
-from requorum.deployments.values import Deployment, is_plain_process
+from requorum.deployments.values import Deployment
 from requorum.etcd import datadir
 from requorum.hosts.connection import Connection, Connections
 from requorum.hosts.etcd_programs.binaries import Binaries, expected_in
@@ -281,7 +281,7 @@ def _member_on(host: Host, connection: Connection) -> HostReport | None:
         layout = connection.call(disk_layout.read_layout, datadir.layout_of(config.data_dir, config.wal_dir))
         if isinstance(layout, Unknown):
             return HostReport(host=host.name, fault=layout.unknown)
-        host_binaries = binaries.find(connection, deployment, config) if not is_plain_process(deployment) else None
+        host_binaries = None if deployment.named.needs_local_binaries else binaries.find(connection, deployment, config)
         return HostReport(host=host.name, deployment=deployment, layout=layout, binaries=host_binaries)
     except (RequorumError, OSError) as err:
         return HostReport(host=host.name, fault=str(err))

@@ -37,8 +37,8 @@ def served_by(context: Context) -> dict[str, int]:
 def _sibling_endpoints(member: PlanMember, names: Sequence[str]) -> list[tuple[str, str]]:
     """Guess the URLs of pods, which differ only in their names. A script may hide their ``initial-cluster``."""
     own, endpoint = f"://{member.host}.", member.config.endpoint
-    is_pod = member.deployment.in_helper and own in endpoint
-    return [(name, endpoint.replace(own, f"://{name}.")) for name in names if is_pod]
+    can_guess = member.deployment.traits.url_has_host_name and own in endpoint
+    return [(name, endpoint.replace(own, f"://{name}.")) for name in names if can_guess]
 
 
 def _peer_endpoints(config: MemberConfig) -> Iterator[tuple[str, str]]:

@@ -2,12 +2,12 @@
 
 from requorum.deployments import advice
 from requorum.deployments.advice import Advice
-from requorum.deployments.values import scaled_down_to, target_of
+from requorum.deployments.values import traits_of
 from requorum.survey.evidence.model import MemberEvidence, Survey
 
 
 def advice_for(member: MemberEvidence, survey: Survey | None = None) -> Advice:
     """Return a member's advice. The ``survey`` is needed if its deployment may be unknown."""
-    deployment = member.known_deployment
-    target = survey.address_of(member.host).workload if survey else target_of(deployment)
-    return advice.for_target(target, scaled_down_to(deployment))
+    traits = traits_of(member.known_deployment)
+    target = survey.address_of(member.host).workload if survey else traits.target
+    return advice.for_target(target, traits.scaled_down_to)

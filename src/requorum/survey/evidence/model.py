@@ -23,12 +23,8 @@ from requorum.deployments.staticpod.values import Daemon as Daemon
 from requorum.deployments.staticpod.values import KubeletEvidence as KubeletEvidence
 from requorum.deployments.values import MANUAL_FENCE_PREFIX as MANUAL_FENCE_PREFIX
 from requorum.deployments.values import Deployment as Deployment
-from requorum.deployments.values import as_static_pod as as_static_pod
-from requorum.deployments.values import config_and_log as config_and_log
-from requorum.deployments.values import container_definition as container_definition
-from requorum.deployments.values import engine_and_container as engine_and_container
-from requorum.deployments.values import has_fixed_settings as has_fixed_settings
-from requorum.deployments.values import missing_claim as missing_claim
+from requorum.deployments.values import traits_of as traits_of
+from requorum.deployments.values import with_node_address as with_node_address
 from requorum.etcd.wal import waldir
 from requorum.hosts.etcd_programs.binaries import Binaries as Binaries
 from requorum.hosts.location import DataOrigin as DataOrigin

@@ -29,7 +29,7 @@ from requorum.survey.evidence.kubeadm import (
     Setup,
     addresses_in,
 )
-from requorum.survey.evidence.model import Certificate, HostEvidence, MemberEvidence, as_static_pod
+from requorum.survey.evidence.model import Certificate, HostEvidence, MemberEvidence, traits_of
 from requorum.survey.member import tls
 
 OLDEST_MINOR = 22
@@ -50,7 +50,7 @@ _ALGORITHMS = {256: "ECDSA-P256", 384: "ECDSA-P384", 3072: "RSA-3072", 4096: "RS
 def inspect(host: Connection, evidence: HostEvidence, member: MemberEvidence | None) -> Installation:
     """Return the state of kubeadm's files on a host. ``member`` is the etcd member there, if any."""
     deployment = member.known_deployment if member else None
-    etcd = [pod.manifest] if (pod := as_static_pod(deployment)) else []
+    etcd = [manifest] if (manifest := traits_of(deployment).manifest) else []
     manifests = [*etcd, *(pod.manifest for pod in evidence.pods)]
     if not any(_ANNOTATION in parked_manifests.read(host, Path(path)) for path in manifests):
         return Installation(host=host.name, obstacle="other-installer", clock=host.call(net.read_clock))

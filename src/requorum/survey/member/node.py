@@ -18,7 +18,7 @@ from requorum.deployments.staticpod import cgroups, supervision
 from requorum.hosts.connection import Connection
 from requorum.hosts.system import commands, cri, files, net, pod_logs, processes, systemd, unit_endings
 from requorum.hosts.system.systemd import Unit
-from requorum.survey.evidence.model import ControlPod, HostEvidence, MemberEvidence, as_static_pod
+from requorum.survey.evidence.model import ControlPod, HostEvidence, MemberEvidence, traits_of
 from requorum.survey.evidence.node import Containerd, Image, NodeFacts, NodeFault
 from requorum.survey.readers import containerd_state, node_files
 from requorum.survey.readers.node_files import KubeletFiles
@@ -56,7 +56,7 @@ def _examine(host: Connection, evidence: HostEvidence, members: Sequence[MemberE
         launch = pods.read_launch(host, pod)
         faults += host.call(node_files.check_needed, [launch.host_path(value) for _, value in launch.flags])
     member = next((member for member in members if member.host == evidence.name), None)
-    etcd = as_static_pod(member.known_deployment) if member else None
+    etcd = member.known_deployment if member and traits_of(member.known_deployment).needs_kubelet else None
     is_etcd_down = bool(member and etcd and not (member.known_process and member.known_process.running))
     if member and is_etcd_down and (unreadable := [it.path for it in member.certificates if it.fault]):
         faults += host.call(node_files.check_needed, unreadable)

@@ -18,7 +18,7 @@ from requorum.hosts.parallel import Task, parallel_map
 from requorum.hosts.shell.connection import SHELL_FALLBACKS, Shell
 from requorum.hosts.system import files
 from requorum.survey.evidence.member_state import state_of
-from requorum.survey.evidence.model import Certificate, HostEvidence, MemberConfig, MemberEvidence, as_static_pod
+from requorum.survey.evidence.model import Certificate, HostEvidence, MemberConfig, MemberEvidence
 from requorum.survey.evidence.start import FileSystem, Outcome, PeerProbe, StartFacts, TakenPort
 from requorum.survey.member import node, preparations
 from requorum.survey.readers import data_dir, start_facts
@@ -114,7 +114,7 @@ def _facts(member: MemberEvidence, peers: Sequence[Peer], connection: Connection
     if config is None or deployment is None:
         return StartFacts()
     running = member.known_process is None or member.known_process.running
-    of_kubelet = _KUBELET_DIRECTORIES if as_static_pod(deployment) else ()
+    of_kubelet = _KUBELET_DIRECTORIES if deployment.traits.needs_kubelet else ()
     pairs = [
         (config.server_certificate, config.server_key),
         *([(config.peer.cert, config.peer.key)] if config.peer else []),
@@ -128,8 +128,8 @@ def _facts(member: MemberEvidence, peers: Sequence[Peer], connection: Connection
             for path in dict.fromkeys((config.ca, config.peer.ca if config.peer else ""))
             if path in config.certificates and config.loads(path)
         ),
-        user="" if deployment.in_helper else deployment.user,
-        units=() if as_static_pod(deployment) else deployment.units,  # kubelet's own ports are not the member's
+        user=deployment.user,
+        units=deployment.traits.listening_units,
         peers=tuple(peer for peer in peers if peer.member != member.name and config.listen_urls),
     )
     try:

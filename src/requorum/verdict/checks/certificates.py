@@ -5,7 +5,7 @@ from dataclasses import replace
 from datetime import UTC, datetime
 
 from requorum.base.messages.reasons import Reason
-from requorum.survey.evidence.model import Certificate, HostEvidence, MemberEvidence, Survey, as_static_pod
+from requorum.survey.evidence.model import Certificate, HostEvidence, MemberEvidence, Survey, traits_of
 from requorum.verdict.checks import node
 from requorum.verdict.checks.clocks import SET_CLOCK, format_skew
 from requorum.verdict.codes import FindingCode
@@ -136,7 +136,7 @@ def _kubelet_certificate(host: HostEvidence) -> Certificate | None:
 
 
 def _kubelet_finding(host: HostEvidence, member: MemberEvidence | None, certificate: Certificate) -> Finding:
-    runs_etcd = member is not None and as_static_pod(member.known_deployment) is not None
+    runs_etcd = member is not None and traits_of(member.known_deployment).needs_kubelet
     exits = member is not None and member.start.kubeadm and not member.start.kubelet_can_bootstrap
     return Finding(
         code="kubelet-certificate-expired",

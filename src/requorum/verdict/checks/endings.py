@@ -10,9 +10,7 @@ from requorum.survey.evidence.model import (
     Ending,
     MemberEvidence,
     Survey,
-    as_static_pod,
-    container_definition,
-    engine_and_container,
+    traits_of,
 )
 from requorum.verdict.checks import kubelet
 from requorum.verdict.codes import FindingCode
@@ -75,7 +73,7 @@ def lasting_cause(member: MemberEvidence) -> Finding | None:
     A run only sees etcd serve for a few seconds. It repairs the data, but not a probe, a limit or a cgroup driver.
     """
     ending = member.ending
-    if ending is None or not as_static_pod(member.known_deployment):
+    if ending is None or not traits_of(member.known_deployment).needs_kubelet:
         return None
     if faults := _probe_faults(member, ending, in_place=True):
         return faults[0]
@@ -160,15 +158,16 @@ def _more_memory(member: MemberEvidence, ending: Ending) -> str:
     # etcd maps its whole db, and needs about as much again for its index and for a snapshot.
     db_size = member.readable_db.file_size if member.readable_db else 0
     size = max(4 * ending.memory_limit, 2 * db_size, 1 << 30) >> 20
-    if container := engine_and_container(member.known_deployment):
-        words = [container[0], "update", f"--memory={size}m", f"--memory-swap={2 * size}m", container[1]]
+    traits = traits_of(member.known_deployment)
+    if traits.container:
+        words = [traits.engine, "update", f"--memory={size}m", f"--memory-swap={2 * size}m", traits.container]
         return f"on {member.host}, run `{shellwords.join(words)}`, and raise the limit in the tool that created it"
     return f"raise {ending.memory_setting} to {size} MiB or more in {_definition(member)}"
 
 
 def _definition(member: MemberEvidence) -> str:
     """Return where the member's container is defined."""
-    path = container_definition(member.known_deployment)
+    path = traits_of(member.known_deployment).definition
     return f"{path} on {member.host}" if path else "the chart or Compose file"
 
 
@@ -182,15 +181,15 @@ def _probe_faults(member: MemberEvidence, ending: Ending, *, in_place: bool) -> 
 
     A command is offered only if the manifest is ``in_place``, because a fence moves it.
     """
-    deployment, faulty = as_static_pod(member.known_deployment), [probe for probe in ending.probes if probe.fault]
-    if not faulty or deployment is None:
+    traits, faulty = traits_of(member.known_deployment), [probe for probe in ending.probes if probe.fault]
+    if not faulty or not traits.needs_kubelet:
         return []
     names = " and ".join(probe.name for probe in faulty)
     fix = f"correct {names} in {_definition(member)}"
     if all(probe.wrong for probe in faulty) and in_place:
         edits = dict.fromkeys(f"s|{probe.wrong}$|{probe.right}|" for probe in faulty)
-        fix = f"on {member.host}, run `{shellwords.join(['sed', '-i', '; '.join(edits), deployment.manifest])}`"
+        fix = f"on {member.host}, run `{shellwords.join(['sed', '-i', '; '.join(edits), traits.definition])}`"
     verb = "keeps stopping" if ending.looping and ending.result == "stopped" else "will stop"
     text = f"kubelet {verb} etcd, because its {faulty[0].name} {faulty[0].fault}"
-    evidence = f"{deployment.manifest}: " + "; ".join(f"{probe.name} {probe.fault}" for probe in faulty)
+    evidence = f"{traits.definition}: " + "; ".join(f"{probe.name} {probe.fault}" for probe in faulty)
     return [_warning("probe-killed", member, text, evidence, fix)]

@@ -9,7 +9,7 @@ from typing import get_args
 from requorum.base.messages.hint import Hint
 from requorum.base.messages.suggestion import suggest
 from requorum.base.shell.shellwords import AND, INTO, Syntax, join
-from requorum.survey.evidence.model import HostEvidence, MemberEvidence, Survey, as_static_pod
+from requorum.survey.evidence.model import HostEvidence, MemberEvidence, Survey, traits_of
 from requorum.survey.evidence.node import REGENERATED, FaultKind, NodeFault
 from requorum.verdict.codes import FindingCode
 from requorum.verdict.explain import renewal
@@ -64,7 +64,7 @@ def findings(survey: Survey) -> Iterator[Finding]:
         if host.node is None:
             continue
         member = next((member for member in survey.members if member.host == host.name), None)
-        runs_etcd = member is not None and as_static_pod(member.known_deployment) is not None
+        runs_etcd = member is not None and traits_of(member.known_deployment).needs_kubelet
         subject = member.name if member and runs_etcd else host.name
         of_etcd = {certificate.path for certificate in member.certificates if certificate.fault} if member else ()
         for fault in host.node.faults:

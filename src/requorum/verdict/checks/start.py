@@ -7,7 +7,7 @@ from requorum.base.messages.suggestion import Suggestion, on_host, suggest
 from requorum.base.shell.shellwords import AND, join, quote
 from requorum.survey.evidence.advice import advice_for
 from requorum.survey.evidence.member_state import state_of
-from requorum.survey.evidence.model import MemberEvidence, Survey, as_static_pod
+from requorum.survey.evidence.model import MemberEvidence, Survey, traits_of
 from requorum.survey.evidence.start import FileSystem, TakenPort
 from requorum.verdict.checks import certificates, node, peer_connections
 from requorum.verdict.cluster.addresses import suggest_addresses
@@ -59,7 +59,7 @@ def _repair_command(survey: Survey, found: Sequence[Finding]) -> Suggestion:
 
 
 def _can_repair(member: MemberEvidence) -> bool:
-    return member.start.kubeadm and as_static_pod(member.known_deployment) is not None
+    return member.start.kubeadm and bool(traits_of(member.known_deployment).manifest)
 
 
 def _current_address(survey: Survey, member: MemberEvidence) -> str:

@@ -3,7 +3,7 @@
 import ipaddress
 
 from requorum.survey.evidence.kubeadm import addresses_in
-from requorum.survey.evidence.model import MemberEvidence, Survey, as_static_pod
+from requorum.survey.evidence.model import MemberEvidence, Survey, traits_of
 from requorum.verdict.cluster.identity import member_id, recorded_peers
 
 
@@ -30,7 +30,7 @@ def suggest_addresses(survey: Survey) -> dict[str, tuple[str, list[str]]]:
         known, current = known_addresses(survey, member), member.start.host_addresses
         # The registered address counts too, because the operator may have corrected only etcd's manifest.
         old = next((address for address in known if current and address not in current), "")
-        if not (old and member.start.kubeadm and as_static_pod(member.known_deployment)):
+        if not (old and member.start.kubeadm and traits_of(member.known_deployment).manifest):
             continue
         login = next((host.address.host for host in survey.hosts if host.name == member.host), "")
         # An address that the operator has entered comes first, then the one that is most like the old one.

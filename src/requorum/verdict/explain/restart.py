@@ -8,9 +8,7 @@ from requorum.base.shell.shellwords import BACKGROUND, PIPE, THEN, Line, Syntax,
 from requorum.survey.evidence.model import (
     HostEvidence,
     MemberEvidence,
-    as_static_pod,
-    config_and_log,
-    engine_and_container,
+    traits_of,
 )
 
 
@@ -31,8 +29,9 @@ def commands_for(member: MemberEvidence, control_plane: HostEvidence | None = No
         if service.active == "active"
     ]
     names = [pod.pod for pod in pods]
-    if deployment := as_static_pod(member.known_deployment):
-        stop = line("systemctl", "stop", "kubelet"), _stop_pods(deployment.socket, [deployment.pod, *names])
+    traits = traits_of(member.known_deployment)
+    if traits.needs_kubelet:
+        stop = line("systemctl", "stop", "kubelet"), _stop_pods(traits.runtime_socket, [traits.pod, *names])
         return Restart(stop, (line("systemctl", "start", "kubelet"), *clients))
     if pods:  # kubelet starts them again
         clients.append(_stop_pods(pods[0].socket, names))
@@ -42,20 +41,21 @@ def commands_for(member: MemberEvidence, control_plane: HostEvidence | None = No
 
 def _without_kubelet(member: MemberEvidence) -> Restart:
     deployment = member.known_deployment
+    traits = traits_of(deployment)
     if deployment and deployment.units:
         # The start does not wait, because etcd is ready only once it has a quorum. A unit that is not loaded has no
         # failures to reset, and then reset-failed fails.
         units = operands(*deployment.units)
         start = _group("systemctl", "reset-failed", *units, THEN, "systemctl", "start", "--no-block", *units)
         return Restart((line("systemctl", "stop", *units),), (start,))
-    if container := engine_and_container(deployment):
-        client, name = container[0].rpartition("/")[2], operands(container[1])
+    if traits.container:
+        client, name = traits.engine.rpartition("/")[2], operands(traits.container)
         return Restart((line(client, "stop", *name),), (line(client, "start", *name),))
     stop: tuple[Line, ...] = ()
     for pid in filter(None, member.known_process.pids if member.known_process else ()):
         stop += (line("kill", str(pid)), line("tail", f"--pid={pid}", "-f", "/dev/null"))
-    if files := config_and_log(deployment):
-        start = line("etcd", "--config-file", files[0], Syntax(">>"), files[1], Syntax("2>&1"), BACKGROUND)
+    if traits.manual_start:
+        start = line(*traits.manual_start, Syntax(">>"), traits.log, Syntax("2>&1"), BACKGROUND)
         return Restart(stop, (Line(f"({start})"),))  # a bare & would put the whole chain in the background
     return Restart(stop, ())
 

@@ -29,8 +29,9 @@ def runbook_lines(plan: Plan, _: None) -> tuple[Line, ...]:
             )
         if member.deployment.units and not member.pod_image:
             return (line(*systemctl("stop", *member.deployment.units), note=host_note),)
-        if command := kinds.container_stop_command(member.deployment):
-            return (line(*command, note=host_note),)
+        traits = member.deployment.traits
+        if traits.container:  # its engine would restart it after a signal
+            return (line(traits.engine, "stop", traits.container, note=host_note),)
         return (line("fuser", "-k", "-TERM", f"{member.place.snap_dir}/db", note=host_note),)
 
     commands = (command for member in plan.started for command in stop(member))

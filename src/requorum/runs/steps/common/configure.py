@@ -5,7 +5,6 @@ from dataclasses import dataclass, field
 from requorum.base.errors import RequorumError
 from requorum.base.shell.shellwords import Line, comment
 from requorum.deployments import kinds, units
-from requorum.deployments.values import has_fixed_settings
 from requorum.hosts.system import files
 from requorum.plans import configuration
 from requorum.plans.model import Plan, PlanMember
@@ -37,7 +36,7 @@ def runbook_lines(plan: Plan, member: PlanMember) -> tuple[Line, ...]:
 
 
 def _needs_joining_wal(plan: Plan, member: PlanMember) -> bool:
-    return plan.kind == "replace member" and has_fixed_settings(member.deployment)
+    return plan.kind == "replace member" and member.deployment.traits.fixed_settings
 
 
 def _prepare_join(context: Context, member: PlanMember) -> None:

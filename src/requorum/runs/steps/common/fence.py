@@ -90,7 +90,7 @@ def restore_config(context: Context, member: PlanMember, fence: str) -> None:
     driver, host, run = kinds.driver_for(member.deployment), context.host(member), context.plan.run
     removed = any(step.kind == "remove member" and step.id in context.journal.begun for step in context.steps())
     remaining_fence = context.hold_fence or member.deployment.fenced_by
-    starts_itself = driver.STARTS_WHEN_UNFENCED or member.deployment.in_helper
+    starts_itself = driver.STARTS_WHEN_UNFENCED or member.deployment.traits.handed_back
     if not remaining_fence and removed and starts_itself:
         remaining_fence = f"{MANUAL_FENCE_PREFIX}{run}"
     edits.preserve(context, member)

@@ -15,7 +15,6 @@ from requorum.base.messages.reasons import reasons_of, with_warnings
 from requorum.base.messages.suggestion import suggest
 from requorum.base.shell.shellwords import Line, comment, line, repeated
 from requorum.deployments import rereading
-from requorum.deployments.values import is_plain_process
 from requorum.hosts.connection import Connections
 from requorum.hosts.etcd_programs.binaries import Binaries
 from requorum.hosts.location import origin_of
@@ -424,7 +423,7 @@ def survey_again(
         for member in sorted(included, key=lambda member: order.index(member.host))
     )
     local_binaries = binaries or next(
-        (member.tools for member in plan.members if is_plain_process(member.deployment)), None
+        (member.tools for member in plan.members if member.deployment.named.needs_local_binaries), None
     )
     cluster = plan.cluster.rsplit("-", 1)[0]
     inventory = Inventory(path=Path("/"), cluster=cluster, hosts=hosts, tools=None, snapshots=())
