@@ -14,8 +14,8 @@ from requorum.base.messages.hint import Hint, join_hints
 from requorum.base.messages.suggestion import on_host, suggest
 from requorum.cli import log
 from requorum.cli.terminal import current_call, failures
-from requorum.deployments.advice import for_target
 from requorum.deployments.config import Hazard
+from requorum.deployments.workload.advice import for_target
 from requorum.hosts.workload_target import Target
 from requorum.plans import gates
 from requorum.runs.state import lock

@@ -1,16 +1,11 @@
 """Read a member's deployment again during a run, and find the configuration files that the run has rewritten."""
 
 import contextlib
-from collections.abc import Callable
 from dataclasses import dataclass, replace
 from pathlib import Path
 
 from requorum.base.errors import RequorumError
-from requorum.deployments import configfile, hostfile, kinds, manifest, parked_manifests, units
-from requorum.deployments.existing.values import ExistingDeployment
-from requorum.deployments.process import driver as process
-from requorum.deployments.process.values import ProcessDeployment
-from requorum.deployments.staticpod.values import StaticPodDeployment
+from requorum.deployments import configfile, hostfile, kinds, units
 from requorum.deployments.systemd.values import SystemdDeployment
 from requorum.deployments.values import Deployment
 from requorum.hosts.connection import Connection
@@ -30,18 +25,19 @@ def find_again(host: Connection, planned: Deployment) -> Deployment:
     found = kinds.find(host, planned.named)
     if found is None or found.kind != planned.kind or found.units != planned.units:
         return planned
-    if isinstance(found, StaticPodDeployment) and isinstance(planned, StaticPodDeployment):
-        # The run sets duplicate manifests aside, so only the plan still lists them.
-        return replace(found, wanted=planned.wanted, fenced_by=planned.fenced_by, manifests=planned.manifests)
-    if isinstance(found, ExistingDeployment) and isinstance(planned, ExistingDeployment):
-        return replace(found, wanted=planned.wanted, fenced_by=planned.fenced_by, policy=planned.policy)
-    before, after = units.service_of(planned), units.service_of(found)
+    return as_before_run(found, planned)
+
+
+@kinds.driver_may_override
+def as_before_run(deployment: Deployment, planned: Deployment) -> Deployment:
+    """Return a deployment that was found again, with what ``planned`` records about its state before the run."""
+    before, after = units.service_of(planned), units.service_of(deployment)
     if before is None or after is None or (after.odd and not before.odd):
         return planned
-    return units.with_service(found, _as_before_run(after, before))
+    return units.with_service(deployment, _unit_before_run(after, before))
 
 
-def _as_before_run(found: SystemdDeployment, planned: SystemdDeployment) -> SystemdDeployment:
+def _unit_before_run(found: SystemdDeployment, planned: SystemdDeployment) -> SystemdDeployment:
     def lasting(paths: tuple[str, ...]) -> tuple[str, ...]:
         return tuple(path for path in paths if not systemd.is_temporary_env_file(Path(path)))
 
@@ -59,11 +55,10 @@ def files_of(deployment: Deployment) -> tuple[str, ...]:
     return tuple(dict.fromkeys((*deployment.files, *units.definition_files(deployment))))
 
 
+@kinds.driver_may_override
 def parked_file(deployment: Deployment, run: str) -> Path | None:
     """Return where a member's configuration is while ``run`` has it fenced, or None if the fence does not move it."""
-    if isinstance(deployment, StaticPodDeployment):
-        return parked_manifests.fenced_path(Path(deployment.manifest), run)
-    return process.set_aside_path(deployment, run) if isinstance(deployment, ProcessDeployment) else None
+    return None
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -82,32 +77,39 @@ class Rewritten:
 
 def find_rewritten(host: Connection, deployment: Deployment, run: str) -> list[Rewritten]:
     """Return the files whose originals ``run`` keeps, except for those that were deleted or replaced by a fence."""
-    read: Callable[[Connection, Path], bytes] = hostfile.read
-    if isinstance(deployment, StaticPodDeployment):
-        path = Path(deployment.manifest)
-        originals, read = {path: parked_manifests.original_path(path, run)}, parked_manifests.read
-    elif isinstance(deployment, ProcessDeployment):
-        is_fenced = process.fenced_by(host, deployment)
-        originals = {} if is_fenced else {deployment.config_file: process.set_aside_path(deployment, run)}
-    else:
-        paths = (host.call(files.resolve, Path(name)) for name in files_of(deployment))
-        originals = {path: files.aside_path(path, run) for path in paths}
     found = []
-    for path, original in originals.items():
+    for path, original in original_paths(host, deployment, run).items():
         if host.call(files.check_exists, original):
             with contextlib.suppress(FileNotFoundError):
-                found.append(Rewritten(path=path, original=original, content=read(host, path)))
+                found.append(Rewritten(path=path, original=original, content=read_file(host, deployment, path)))
     return found
+
+
+@kinds.driver_may_override
+def original_paths(host: Connection, deployment: Deployment, run: str) -> dict[Path, Path]:
+    """Return, for each file that ``run`` may rewrite, where it would keep the original."""
+    paths = (host.call(files.resolve, Path(name)) for name in files_of(deployment))
+    return {path: files.aside_path(path, run) for path in paths}
+
+
+@kinds.driver_may_override
+def read_file(host: Connection, deployment: Deployment, path: Path) -> bytes:
+    """Return the content of one of a member's configuration files."""
+    return hostfile.read(host, path)
 
 
 def can_parse(deployment: Deployment, path: Path, raw: bytes) -> bool:
     """Return whether ``raw`` has valid syntax for ``path``. Only manifests and etcd's config files are checked."""
-    service = units.service_of(deployment)
     try:
-        if isinstance(deployment, StaticPodDeployment):
-            manifest.read_pod(raw, str(path))
-        elif isinstance(deployment, ProcessDeployment) or (service and service.config == str(path)):
-            configfile.parse_entries(raw, str(path))
+        check_syntax(deployment, path, raw)
     except RequorumError:
         return False
     return True
+
+
+@kinds.driver_may_override
+def check_syntax(deployment: Deployment, path: Path, raw: bytes) -> None:
+    """Raise RequorumError if ``raw`` has invalid syntax for ``path``."""
+    service = units.service_of(deployment)
+    if service and service.config == str(path):
+        configfile.parse_entries(raw, str(path))

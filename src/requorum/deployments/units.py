@@ -1,4 +1,7 @@
-"""Operations on a member that a systemd unit starts, whether directly or in a container that the unit creates."""
+"""Operations on a member that a systemd unit starts, whether directly or in a container that the unit creates.
+
+The code for containers is imported only for a unit that has one.
+"""
 
 import contextlib
 import os
@@ -9,8 +12,6 @@ from dataclasses import replace
 from requorum.base.errors import Refused, RequorumError, Unreachable
 from requorum.deployments import settings
 from requorum.deployments.config import MemberConfig
-from requorum.deployments.container import discovery
-from requorum.deployments.container import driver as container
 from requorum.deployments.container.values import ContainerDeployment
 from requorum.deployments.systemd import driver, observation, old_drop_in, unitfile, unitsettings
 from requorum.deployments.systemd.editing import Reader
@@ -21,6 +22,15 @@ from requorum.hosts.connection import Connection
 _MEMBER_NAME = re.compile(r"(snap\.etcd\.)?etcd([-_]?(v?[\d.]+|member|server))?(@.+)?\.service")
 _OTHER_JOB = re.compile(r"events|backup|restore|snapshot|defrag|proxy|gateway|exporter")
 """Words in the names of units that may start an etcd, but not the main cluster's member."""
+
+
+def with_container(host: Connection, unit: SystemdDeployment) -> SystemdDeployment | ContainerDeployment:
+    """Return the container that a unit creates, or the unit itself if it creates none."""
+    if not unit.starts_container:
+        return unit
+    from requorum.deployments.container import discovery
+
+    return discovery.find_container(host, unit)
 
 
 def find_renamed(host: Connection, idle: Deployment | None) -> Deployment | None:
@@ -35,7 +45,7 @@ def find_renamed(host: Connection, idle: Deployment | None) -> Deployment | None
     for unit in driver.find_others(host):
         if _OTHER_JOB.search(unit.unit):
             continue
-        found = discovery.find_container(host, unit)
+        found = with_container(host, unit)
         endpoint, in_use = _endpoint(host, found), bool(found.wanted or found.fenced_by)
         standard = endpoint.rstrip("/").endswith(":2379")
         # An unreadable unit with a member's name is kept, so that the survey reports why, instead of "not installed".
@@ -58,7 +68,7 @@ def find_unsupported(host: Connection) -> Deployment | None:
     """
     for unit in driver.find_others(host):
         if unit.wanted and _MEMBER_NAME.fullmatch(unit.unit) and not _OTHER_JOB.search(unit.unit):
-            return discovery.find_container(host, unit)
+            return with_container(host, unit)
     return None
 
 
@@ -86,6 +96,8 @@ def find_outdated_urls(host: Connection, deployment: Deployment, config: MemberC
 def _endpoint(host: Connection, found: SystemdDeployment | ContainerDeployment) -> str:
     try:
         if isinstance(found, ContainerDeployment):
+            from requorum.deployments.container import discovery
+
             return discovery.read_config(host, found).endpoint
         return unitsettings.read_config(host, found).endpoint
     except Unreachable:
@@ -96,6 +108,8 @@ def _endpoint(host: Connection, found: SystemdDeployment | ContainerDeployment) 
 
 def _unit_of(deployment: Deployment) -> tuple[SystemdDeployment, Reader] | None:
     if isinstance(deployment, ContainerDeployment):
+        from requorum.deployments.container import driver as container
+
         return deployment.service, container.read_written
     return (deployment, unitsettings.read_written) if isinstance(deployment, SystemdDeployment) else None
 
@@ -116,7 +130,7 @@ def as_edited(host: Connection, deployment: Deployment) -> Deployment:
         return deployment
     edited = unitfile.reloaded(host, service)
     if isinstance(deployment, ContainerDeployment):
-        return discovery.find_container(host, replace(edited, starts_container=True))
+        return with_container(host, replace(edited, starts_container=True))
     return edited
 
 

@@ -55,6 +55,10 @@ class DeploymentSpec(Protocol):
         """Whether etcd runs with the operator's binaries, because nothing on its host says which to use."""
 
     @property
+    def absence(self) -> str:
+        """The clause that says what a host lacks if the deployment is not found there."""
+
+    @property
     def assumed_deployment(self) -> Deployment | None:
         """The deployment that the inventory describes, or None if it cannot be determined without querying the host."""
 

@@ -23,7 +23,6 @@ from requorum.hosts.shell.root_shells import RootShells
 from requorum.hosts.ssh import client, logins
 from requorum.hosts.ssh.address import Address
 from requorum.hosts.system import capabilities, files, flock
-from requorum.hosts.workloads import reuse
 
 P = ParamSpec("P")
 T = TypeVar("T")
@@ -316,6 +315,8 @@ def socket_directory() -> tempfile.TemporaryDirectory[str]:
 @contextlib.contextmanager
 def keeping_helpers() -> Iterator[None]:
     """Let the connections that are opened during the block reuse each other's helper containers."""
+    from requorum.hosts.workloads import reuse
+
     with socket_directory() as sockets, reuse.keeping_helpers(Path(sockets)):
         yield
 
@@ -325,14 +326,14 @@ def _connection(
 ) -> Connection:
     if address.local:
         return LocalConnection(name, notify)
+    if address.workload is None:
+        return SshConnection(name, address, control, password, notify)
+    from requorum.hosts.workloads import reuse
+    from requorum.hosts.workloads.connection import HelperConnection
+
     if pool := reuse.pool_for(address):
         control = pool.sockets / str(next(pool.numbers))
     ssh = SshConnection(name, address, control, password, notify) if address.uses_ssh else None
-    if address.workload is None:
-        assert ssh
-        return ssh
-    from requorum.hosts.workloads.connection import HelperConnection  # late, so that ssh logins start sooner
-
     return HelperConnection(name, address, ssh, notify, announced)
 
 

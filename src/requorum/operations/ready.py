@@ -16,7 +16,7 @@ from requorum.base.runtime.state import state_directory
 from requorum.base.serialization import decoding
 from requorum.base.shell.shellwords import quote
 from requorum.deployments import kinds, kubelet, surroundings
-from requorum.deployments.workload.driver import NotPaused
+from requorum.deployments.errors import NotPaused
 from requorum.hosts.connection import SUDO_UNRESOLVED, Connection
 from requorum.hosts.parallel import parallel_map
 from requorum.hosts.ssh import client

@@ -208,3 +208,8 @@ def extract_binaries(
             hint="supply etcd binaries of the same version with `--etcd-dir DIR`",
         ) from err
     return copied
+
+
+def mounted_paths(host: Connection, deployment: ContainerDeployment) -> tuple[str, ...]:
+    """Return the host paths that are mounted in etcd's container."""
+    return tuple(source for _, source in deployment.mounts)

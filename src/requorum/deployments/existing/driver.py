@@ -44,7 +44,7 @@ def read_config(host: Connection, deployment: ExistingDeployment) -> MemberConfi
     return configuration.read(host, container, entrypoint.read(host, container))
 
 
-def direct_mounts(host: Connection, deployment: ExistingDeployment) -> tuple[str, ...]:
+def mounted_paths(host: Connection, deployment: ExistingDeployment) -> tuple[str, ...]:
     """Return the host paths that are mounted, or none if the entrypoint can prepare etcd's files as root."""
     container = _inspect(host, deployment)
     return () if entrypoint.read(host, container).privileged else tuple(source for _, source in container.mounts)
@@ -214,3 +214,8 @@ def extract_binaries(
         if engines.copy_program(host, name, copies):
             copied.append(name)
     return copied
+
+
+def as_before_run(deployment: ExistingDeployment, planned: ExistingDeployment) -> ExistingDeployment:
+    """Return a deployment with the state and the restart policy that it had before it was fenced."""
+    return replace(deployment, wanted=planned.wanted, fenced_by=planned.fenced_by, policy=planned.policy)

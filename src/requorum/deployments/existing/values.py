@@ -31,6 +31,10 @@ class ContainerSpec:
             raise ValueError(f"{name!r} is not the name of a container")
         return cls(name=name)
 
+    @property
+    def absence(self) -> str:
+        return f"no container is named {self.name}" if self.name else "no container runs etcd"
+
     def to_inventory(self) -> dict[str, str]:
         return {"deployment": "container", **({"name": self.name} if self.name else {})}
 

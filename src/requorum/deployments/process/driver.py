@@ -49,7 +49,7 @@ def _read_fence(host: Connection, config: Path) -> tuple[str, str]:
     return lines[0].removeprefix(FENCE_MARK).split(":")[0].strip(), lines[1].removeprefix(ORIGINAL_MARK)
 
 
-def set_aside_path(deployment: ProcessDeployment, run: str) -> Path:
+def parked_file(deployment: ProcessDeployment, run: str) -> Path:
     """Return the path at which ``run`` keeps the member's original config file."""
     return files.aside_path(deployment.config_file, run)
 
@@ -89,7 +89,7 @@ def fence(host: Connection, deployment: ProcessDeployment, run: str) -> None:
     holder, original = _read_fence(host, deployment.config_file)
     if holder == run:
         return
-    aside = set_aside_path(deployment, run)
+    aside = parked_file(deployment, run)
     if holder:
         host.call(files.rename_durably, Path(original), aside)
     elif not host.call(files.check_exists, aside):
@@ -136,7 +136,7 @@ def lift_fence(
 
     Comments are preserved. The set-aside original is kept for a rollback.
     """
-    aside = set_aside_path(deployment, run)
+    aside = parked_file(deployment, run)
     raw = configfile.edit(hostfile.read(host, aside), changes, str(aside))
     _save_log_offset(host, deployment)
     host.call(files.write_with_metadata, deployment.config_file, raw, aside)
@@ -235,7 +235,7 @@ def failure_reason(host: Connection, deployment: ProcessDeployment, directories:
 
 def remove_set_aside(host: Connection, deployment: ProcessDeployment, run: str) -> None:
     """Delete the config file that ``run`` set aside, and the recorded server log offset."""
-    host.call(files.remove_created, set_aside_path(deployment, run))
+    host.call(files.remove_created, parked_file(deployment, run))
     _remove_log_offset(host, deployment)
 
 
@@ -257,3 +257,15 @@ def read_server_logs(host: Connection, deployment: ProcessDeployment, _: int) ->
 def extract_binaries(_: Connection, __: ProcessDeployment, ___: Sequence[str], ____: Path) -> tuple[str, ...]:
     """Return no binaries, because a plain process has no container image."""
     return ()
+
+
+def original_paths(host: Connection, deployment: ProcessDeployment, run: str) -> dict[Path, Path]:
+    """Return where ``run`` keeps the original config file, unless a fence is in its place."""
+    if fenced_by(host, deployment):
+        return {}
+    return {deployment.config_file: parked_file(deployment, run)}
+
+
+def check_syntax(deployment: ProcessDeployment, path: Path, raw: bytes) -> None:
+    """Raise RequorumError unless ``raw`` has the syntax of etcd's config file."""
+    configfile.parse_entries(raw, str(path))

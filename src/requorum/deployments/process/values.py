@@ -18,6 +18,7 @@ class ProcessSpec:
     log: str
 
     keys: ClassVar[tuple[str, ...]] = ("config", "log")
+    absence: ClassVar[str] = "no process runs etcd"
     needs_local_binaries: ClassVar[bool] = True
     supervised: ClassVar[bool] = False
     in_helper: ClassVar[bool] = False

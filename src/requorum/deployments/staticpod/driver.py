@@ -20,7 +20,7 @@ from requorum.deployments import hazards, hostfile, kubelet, manifest, parked_ma
 from requorum.deployments.config import MemberConfig
 from requorum.deployments.podvariables import Node
 from requorum.deployments.staticpod import supervision
-from requorum.deployments.staticpod.values import StaticPodDeployment, StaticPodSpec
+from requorum.deployments.staticpod.values import KubeletEvidence, StaticPodDeployment, StaticPodSpec
 from requorum.hosts.connection import Connection
 from requorum.hosts.system import cri, files, net, pod_logs, processes, systemd, unit_endings
 from requorum.hosts.system.ending import Ending
@@ -129,7 +129,7 @@ def _node(deployment: StaticPodDeployment) -> Node:
     return Node(name=deployment.node, ip=deployment.node_ip)
 
 
-def direct_mounts(host: Connection, deployment: StaticPodDeployment) -> tuple[str, ...]:
+def mounted_paths(host: Connection, deployment: StaticPodDeployment) -> tuple[str, ...]:
     """Return the host paths that are mounted in etcd's container."""
     raw = parked_manifests.read(host, Path(deployment.manifest))
     pod = manifest.read(raw, deployment.manifest, _node(deployment))
@@ -447,3 +447,39 @@ def extract_binaries(
     """Copy binaries from the pod's image to a host directory, and return the names of those that were found."""
     ensure_runtime(host, deployment.socket)
     return host.call(cri.extract_binaries, deployment.socket, deployment.image, names, directory)
+
+
+def with_probes(host: Connection, deployment: StaticPodDeployment, ending: Ending) -> Ending:
+    """Add the probes from the pod's manifest, unless the ending has them already."""
+    return ending if ending.probes else supervision.with_manifest(host, deployment, ending)
+
+
+def read_kubelet(host: Connection, deployment: StaticPodDeployment, *, steady: bool) -> KubeletEvidence:
+    """Return what keeps kubelet from running the pod."""
+    return supervision.read_kubelet(host, deployment, steady=steady)
+
+
+def as_before_run(deployment: StaticPodDeployment, planned: StaticPodDeployment) -> StaticPodDeployment:
+    """Return a deployment with its state before the run, and with the duplicate manifests that the run set aside."""
+    return replace(deployment, wanted=planned.wanted, fenced_by=planned.fenced_by, manifests=planned.manifests)
+
+
+def parked_file(deployment: StaticPodDeployment, run: str) -> Path:
+    """Return where the manifest is while ``run`` has the member fenced."""
+    return parked_manifests.fenced_path(Path(deployment.manifest), run)
+
+
+def original_paths(host: Connection, deployment: StaticPodDeployment, run: str) -> dict[Path, Path]:
+    """Return where ``run`` keeps the original manifest."""
+    path = Path(deployment.manifest)
+    return {path: parked_manifests.original_path(path, run)}
+
+
+def read_file(host: Connection, deployment: StaticPodDeployment, path: Path) -> bytes:
+    """Return a manifest, whether or not it is fenced."""
+    return parked_manifests.read(host, path)
+
+
+def check_syntax(deployment: StaticPodDeployment, path: Path, raw: bytes) -> None:
+    """Raise RequorumError unless ``raw`` is the manifest of a pod."""
+    manifest.read_pod(raw, str(path))

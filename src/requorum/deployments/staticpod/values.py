@@ -22,6 +22,7 @@ class StaticPodSpec:
     manifest: str = ""
 
     keys: ClassVar[tuple[str, ...]] = ("manifest",)
+    absence: ClassVar[str] = "no static pod manifest runs etcd"
     needs_local_binaries: ClassVar[bool] = False
     supervised: ClassVar[bool] = True
     in_helper: ClassVar[bool] = False

@@ -29,6 +29,11 @@ class UnitSpec:
         unit = str(fields.get("unit") or DEFAULT_UNIT)
         return cls(unit=unit if unit.endswith(".service") else f"{unit}.service")
 
+    @property
+    def absence(self) -> str:
+        containers = ", nor does any container" if self.unit == DEFAULT_UNIT else ""
+        return f"{self.unit} is not installed and no static pod manifest runs etcd{containers}"
+
     def to_inventory(self) -> dict[str, str]:
         return {"deployment": "systemd", "unit": self.unit} if self.unit != DEFAULT_UNIT else {}
 

@@ -24,11 +24,12 @@ from requorum.base.errors import Refused, RequorumError
 from requorum.base.messages.hint import join_hints
 from requorum.base.runtime.polling import wait_until
 from requorum.base.serialization import decoding
-from requorum.deployments import advice
 from requorum.deployments.config import MemberConfig
+from requorum.deployments.errors import DataOutOfReach, NotPaused
 from requorum.deployments.run_names import MANUAL_FENCE_PREFIX
-from requorum.deployments.workload import bitnami, configuration, helper_etcd, launch, stop_hooks
-from requorum.deployments.workload.values import FENCE_NOTE, WorkloadDeployment
+from requorum.deployments.storage import Storage
+from requorum.deployments.workload import advice, bitnami, configuration, helper_etcd, launch, stop_hooks
+from requorum.deployments.workload.values import FENCE_NOTE, WorkloadDeployment, WorkloadSpec
 from requorum.etcd import server_messages
 from requorum.hosts.connection import Connection
 from requorum.hosts.system import commands, ending_logs, files, helper, net, ownership, processes
@@ -40,12 +41,6 @@ STARTS_WHEN_UNFENCED = False
 _LOG_BYTES = 1 << 20
 _CHECK_SECONDS = 10.0
 _RELEASE_SECONDS = 30.0
-
-
-class NotPaused(Refused):
-    """Only controllers are in the way of a takeover, and the operator can pause them at any time."""
-
-    default_code = "takeover-blocked"
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -96,14 +91,14 @@ def _is_handed_back(host: Connection, deployment: WorkloadDeployment) -> bool:
     return _read_fence(host, deployment) is None or _helper(host).describe().exists
 
 
-def find(host: Connection) -> WorkloadDeployment:
+def find(host: Connection, _: WorkloadSpec) -> WorkloadDeployment:
     """Return the member's deployment. It counts as fenced until it is handed back. Raises RequorumError."""
     connection = _helper(host)
     found, target = launch.read(connection), connection.address.workload
     assert target
     if directory := found.out_of_reach:
         text = f"{found.description.label}: {directory} is not on a lasting volume, so no helper can read it"
-        err = launch.DataOutOfReach(text, hint=launch.COPY_HINT)
+        err = DataOutOfReach(text, hint=launch.COPY_HINT)
         err.config = configuration.read(connection, found)
         raise err
     deployment = WorkloadDeployment(
@@ -145,7 +140,7 @@ def fenced_by(host: Connection, deployment: WorkloadDeployment) -> str:
     return content.run if content and content.settings is None else ""
 
 
-def obstacle(host: Connection) -> Refused | None:
+def takeover_refusal(host: Connection, deployment: WorkloadDeployment) -> Refused | None:
     """Return the refusal for a member that a run could not take over and start, or None."""
     connection = _helper(host)
     found = launch.read(connection)
@@ -156,12 +151,13 @@ def obstacle(host: Connection) -> Refused | None:
         *stop_hooks.obstacles(connection, found, config),
     ]
     if error := helper_etcd.find_error(connection, found):
+        assert connection.address.workload
         remedy = advice.for_target(connection.address.workload).correct_settings
         obstacles.append(Obstacle(f"etcd rejects the settings of {host.name}: {error}", remedy))
     return _refusal(obstacles)
 
 
-def hook_refusal(host: Connection) -> Refused | None:
+def stop_refusal(host: Connection, deployment: WorkloadDeployment) -> Refused | None:
     """Return the refusal for a pod whose stop hook could delete data if it were stopped now, or None."""
     connection = _helper(host)
     if not connection.describe().stop_hook:
@@ -179,7 +175,17 @@ def _refusal(found: Sequence[Obstacle]) -> Refused | None:
     return kind(text, code="takeover-blocked", hint=hint + "; then rerun the command")
 
 
-def provide_storage(host: Connection) -> None:
+def storage_of(deployment: WorkloadDeployment) -> Storage:
+    """Return the member's volume, the other data that was found, and the files of its start script."""
+    return Storage(
+        label=deployment.storage,
+        found=deployment.other_data_dirs,
+        unsearched=deployment.unsearched,
+        own_files=bitnami.state_files(deployment.data_dir) if deployment.scripted else (),
+    )
+
+
+def provide_storage(host: Connection, deployment: WorkloadDeployment) -> None:
     """Create the claims that a pod lacks. Until then, its helper has empty directories in their place."""
     _helper(host).provide_storage()
 
@@ -191,7 +197,9 @@ def prepare_fence(_: Connection, __: WorkloadDeployment) -> None:
 def fence(host: Connection, deployment: WorkloadDeployment, run: str) -> None:
     """Write the fence, and take the pod or container over. A stop hook may change the cluster's membership."""
     # The pod may have started, or found a leader, since the run's first checks.
-    if refusal := _refusal([it for it in _helper(host).workload.obstacles() if it.blocks_fence]) or hook_refusal(host):
+    if refusal := _refusal([it for it in _helper(host).workload.obstacles() if it.blocks_fence]) or stop_refusal(
+        host, deployment
+    ):
         raise refusal
     _helper(host).provide_storage()
     content = _Fence(run=run, wanted=deployment.wanted, replicas=deployment.replicas)

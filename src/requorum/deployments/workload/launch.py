@@ -11,7 +11,6 @@ from requorum.base.messages.phrases import join_names
 from requorum.base.shell.expansion import UNKNOWN, State
 from requorum.base.shell.words import Opaque
 from requorum.deployments import command, flagnames, hostfile, podvariables, settings
-from requorum.deployments.config import MemberConfig
 from requorum.deployments.workload import bitnami
 from requorum.deployments.wrappers import programs, tracing
 from requorum.hosts.connection import Connection
@@ -25,12 +24,6 @@ COPY_HINT = (
     "do not remove or recreate the pod or container, because data that is on no volume would go with it; copy the data "
     "dirs to this machine, and run `requorum survey DIR…`"
 )
-
-
-class DataOutOfReach(RequorumError):
-    """No helper can read the member's data. Its ``config`` is known, so it can still be queried and backed up."""
-
-    config: MemberConfig
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)

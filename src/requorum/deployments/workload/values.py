@@ -18,6 +18,7 @@ class WorkloadSpec:
     """The deployment of every host whose address names a pod or container."""
 
     keys: ClassVar[tuple[str, ...]] = ()
+    absence: ClassVar[str] = "no pod or container runs etcd"
     needs_local_binaries: ClassVar[bool] = False
     supervised: ClassVar[bool] = False
     in_helper: ClassVar[bool] = True

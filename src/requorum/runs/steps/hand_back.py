@@ -1,8 +1,12 @@
-"""Return a member from its recovery pod or container to its own, while the other members keep serving."""
+"""Return a member from its recovery pod or container to its own, while the other members keep serving.
+
+Every run imports this step, so it imports the code for pods and containers only when it is used.
+"""
 
 import time
 from collections.abc import Sequence
 from dataclasses import dataclass
+from typing import TYPE_CHECKING
 from urllib.parse import urlsplit
 
 from requorum.base.errors import RequorumError
@@ -11,10 +15,9 @@ from requorum.base.messages.reasons import Reason
 from requorum.base.runtime.polling import attempts
 from requorum.base.shell.shellwords import Line
 from requorum.deployments import kinds
-from requorum.deployments.workload import driver, manual_commands
+from requorum.deployments.workload.values import WorkloadDeployment
 from requorum.etcd.wal import waldir
 from requorum.hosts.system import helper
-from requorum.hosts.workloads.connection import HelperConnection
 from requorum.plans import planning
 from requorum.plans.model import Plan, PlanMember
 from requorum.runs.state.journal import Journal
@@ -24,6 +27,9 @@ from requorum.runs.support import other_clusters
 from requorum.runs.support.context import Context, member_directories
 from requorum.runs.support.step_type import StepType
 from requorum.runs.verify import prove
+
+if TYPE_CHECKING:
+    from requorum.hosts.workloads.connection import HelperConnection
 
 START_SECONDS = 300.0
 _FAILING_SECONDS = 45.0
@@ -46,12 +52,16 @@ class HandedBack:
 
 
 def runbook_lines(_: Plan, member: PlanMember) -> tuple[Line, ...]:
-    return manual_commands.hand_back(kinds.as_workload(member.deployment))
+    from requorum.deployments.workload import manual_commands
+
+    return manual_commands.hand_back(_workload(member))
 
 
 def do(context: Context, member: PlanMember) -> HandedBack:
     """Hand the member back, and wait until it serves the recovered data. One that failed to rejoin stays fenced."""
-    host, deployment, run = context.host(member), kinds.as_workload(member.deployment), context.plan.run
+    from requorum.deployments.workload import driver
+
+    host, deployment, run = context.host(member), _workload(member), context.plan.run
     serving = [other for other in context.members if other in context.plan.started or _has_rejoined(context, other)]
     if member not in serving:
         undo(context, member)
@@ -59,7 +69,7 @@ def do(context: Context, member: PlanMember) -> HandedBack:
     for other in serving:
         if other.rejoins:  # a resumed run has not started it
             start.do(context, other)
-    if driver.find(host).needs_peers:
+    if driver.find(host, deployment.named).needs_peers:
         planning.require_every_peer(member, serving)
         _wait_for_dns(context, member, [other for other in serving if other != member])
     for other in serving:  # a start script acts on what its peers answer
@@ -105,7 +115,14 @@ def _wait_for_dns(context: Context, member: PlanMember, peers: Sequence[PlanMemb
     )
 
 
-def _helper(context: Context, member: PlanMember) -> HelperConnection:
+def _workload(member: PlanMember) -> WorkloadDeployment:
+    assert isinstance(member.deployment, WorkloadDeployment)
+    return member.deployment
+
+
+def _helper(context: Context, member: PlanMember) -> "HelperConnection":
+    from requorum.hosts.workloads.connection import HelperConnection
+
     host = context.host(member)
     assert isinstance(host, HelperConnection)
     return host
@@ -133,7 +150,8 @@ def _wait_until_serving(context: Context, member: PlanMember) -> None:
 
 def undo(context: Context, member: PlanMember) -> None:
     """Take the member over again."""
-    host, deployment = context.host(member), kinds.as_workload(member.deployment)
+    host, deployment = context.host(member), member.deployment
+    driver = kinds.driver_for(deployment)
     driver.fence(host, deployment, context.plan.run)
     driver.stop(host, deployment, member_directories(member))
 

@@ -3,7 +3,7 @@
 from dataclasses import replace
 
 from requorum.base.errors import RequorumError, Unreachable
-from requorum.deployments import kinds, units
+from requorum.deployments import kinds, search, units
 from requorum.deployments.values import Deployment
 from requorum.hosts.connection import Connection
 from requorum.survey.evidence.model import Ending, MemberEvidence
@@ -44,7 +44,7 @@ def _with_outdated_urls(connection: Connection, member: MemberEvidence, deployme
 def with_engine(connection: Connection, member: MemberEvidence, failure: Exception) -> MemberEvidence:
     """Return a member whose search ended in ``failure``, with its ``engine`` if that is down. Raises Unreachable."""
     try:
-        return replace(member, engine=kinds.read_stopped_engine(connection, failure))
+        return replace(member, engine=search.read_stopped_engine(connection, failure))
     except Unreachable:
         raise
     except (RequorumError, OSError):

@@ -6,6 +6,7 @@ from dataclasses import replace
 
 from requorum.base.errors import RequorumError
 from requorum.deployments import kinds, units
+from requorum.deployments.storage import Storage
 from requorum.deployments.systemd.values import DEFAULT_UNIT
 from requorum.deployments.values import Deployment
 from requorum.etcd.datadir import Layout
@@ -26,7 +27,7 @@ def scan(
     """Scan a member's host for leftover etcd files, such as old data dirs and snapshots."""
     if not connection.has_python:
         return Unknown(code="no-python", unknown="not scanned for leftover files: the host has no Python")
-    storage = kinds.storage_of(deployment)
+    storage = kinds.storage_of(deployment) if deployment else Storage()
 
     def scan_with(unit_dirs: Mapping[str, str]) -> Leftovers:
         return connection.call(

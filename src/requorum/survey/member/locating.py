@@ -13,10 +13,10 @@ from requorum.base.errors import RequorumError, Unreachable
 from requorum.base.shell import shell_scripts
 from requorum.deployments import hostfile, kinds, settings
 from requorum.deployments.config import MemberConfig
+from requorum.deployments.errors import DataOutOfReach
 from requorum.deployments.systemd import observation
 from requorum.deployments.systemd.values import Observation, UnitSpec
 from requorum.deployments.values import Deployment
-from requorum.deployments.workload.launch import DataOutOfReach
 from requorum.deployments.wrappers import programs
 from requorum.hosts.connection import Connection
 from requorum.hosts.etcd_programs import binaries
