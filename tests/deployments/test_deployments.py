@@ -50,6 +50,7 @@ MAY_ASK = {
     "deployments/rereading.py": "drops a run's temporary env files from a unit",
     "deployments/probes.py": "pauses kubelet for a static pod's liveness probe",
     "deployments/surroundings.py": "tells a helper from a host before the deployment is known",
+    "deployments/helper_surroundings.py": "is for helpers only, but uses `controlplane`, which is above the kinds",
     "inventory/entries.py": "writes an address to an inventory file",
     "inventory/kit_inventory.py": "writes an inventory, where a pod's address implies its deployment",
     "inventory/inventory.py": "reads that address, and refuses the commands that need a host",

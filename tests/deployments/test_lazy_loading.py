@@ -16,6 +16,7 @@ OTHER_KINDS = re.compile(
     r"requorum\.(hosts\.workloads"
     r"|deployments\.(process|existing|workload)\.(?!values)"
     r"|deployments\.(container|staticpod)\.(driver|manual_commands|discovery|options)"
+    r"|deployments\.helper_surroundings"
     r"|deployments\.distributions\.(?!values|detect))"
 )
 """Every host is still checked for a distribution, for kubelet, and for a control plane in containers."""
@@ -36,20 +37,22 @@ finally:
 """Runs requorum with only the test's programs, so that it asks neither this machine's systemd nor its engines."""
 SYSTEMCTL = """#!/bin/sh
 [ "$1" = show ] || exit 0
+root=${0%/bin/systemctl}
 for word; do
     case $word in
         show | -*) ;;
         etcd.service) printf '%s\\n' LoadState=loaded ActiveState=failed UnitFileState=enabled \\
-            "FragmentPath=$HOME/etcd.service" "ExecStart={ path=$HOME/bin/etcd ; argv[]=$HOME/bin/etcd ; }" \\
-            "EnvironmentFiles=$HOME/etcd.env (ignore_errors=no)" '' ;;
+            "FragmentPath=$root/etcd.service" \\
+            "ExecStart={ path=$root/bin/etcd ; argv[]=$root/bin/etcd ; ignore_errors=no }" \\
+            "EnvironmentFiles=$root/etcd.env (ignore_errors=no)" '' ;;
         *) printf 'LoadState=not-found\\n\\n' ;;
     esac
 done
 """
 
 
-@pytest.mark.parametrize("command", ["survey", "recover --yes --confirm test"])
-def test_systemd_cluster_imports_no_other_kind(tmp_path: Path, command: str) -> None:
+@pytest.mark.parametrize(("command", "sign"), [("survey", "m1"), ("recover --yes --confirm test", "--snapshot FILE")])
+def test_systemd_cluster_imports_no_other_kind(tmp_path: Path, command: str, sign: str) -> None:
     with socket.socket() as refusing:  # bound but not listening, so the member is down
         refusing.bind(("127.0.0.1", 0))
         url = f"http://127.0.0.1:{refusing.getsockname()[1]}"
@@ -62,6 +65,7 @@ def test_systemd_cluster_imports_no_other_kind(tmp_path: Path, command: str) -> 
             "etcd.env": "".join(f"ETCD_{variable}\n" for variable in variables),
         }
         inventory = write(tmp_path, files)
+        (tmp_path / "bin/sh").symlink_to("/bin/sh")
         result = subprocess.run(
             [sys.executable, "-c", SCRIPT, *command.split(), "--inventory", str(inventory)],
             cwd=tmp_path,
@@ -76,6 +80,6 @@ def test_systemd_cluster_imports_no_other_kind(tmp_path: Path, command: str) -> 
             check=False,
         )
     modules = json.loads((tmp_path / "modules.json").read_text())
-    assert "m1" in result.stdout + result.stderr, f"the member's settings were not read: {result.stdout}{result.stderr}"
+    assert sign in result.stdout + result.stderr, "the command must get as far as the member's data dir"
     assert "requorum.deployments.systemd.driver" in modules
     assert [name for name in modules if OTHER_KINDS.match(name)] == []

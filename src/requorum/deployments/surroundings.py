@@ -14,7 +14,7 @@ from requorum.hosts.connection import Connection
 from requorum.hosts.remote import RemoteConnection
 
 if TYPE_CHECKING:
-    from requorum.deployments.workload.surroundings import InHelper
+    from requorum.deployments.helper_surroundings import InHelper
 
 
 @dataclass(frozen=True, slots=True)
@@ -71,7 +71,7 @@ def of(host: Connection) -> "OnHost | InHelper":
     """Return the surroundings of the member behind a connection."""
     address = host.address if isinstance(host, RemoteConnection) else None
     if address and address.workload:
-        from requorum.deployments.workload.surroundings import InHelper
+        from requorum.deployments.helper_surroundings import InHelper
         from requorum.hosts.workloads.connection import HelperConnection
 
         if isinstance(host, HelperConnection):  # the login to its engine's host has the same address
