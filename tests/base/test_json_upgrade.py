@@ -13,6 +13,7 @@ from requorum.base.messages.reasons import Reason, add_warnings
 from requorum.operations import plan as plans
 from requorum.operations import survey as surveys
 from requorum.plans import effective_plan, gates
+from requorum.plans.choices import Exclusions
 from requorum.plans.model import Plan
 from requorum.plans.recover import make_plan
 from requorum.plans.regressions import find_regressions
@@ -30,7 +31,7 @@ PLAN_WARNINGS = {"0.1.0": [("member-off", "m3")], "0.2.0": [("member-dropped", "
 def current_plan(release):
     """Return the plan that this version makes from the survey of the saved plan's disks."""
     survey = surveys.load(SAVED / release / "survey.json")
-    return make_plan(survey, decide(survey), run="r1", bin_dir="/opt/etcd", powered_off=["m3"])
+    return make_plan(survey, decide(survey), run="r1", bin_dir="/opt/etcd", exclusions=Exclusions(powered_off=("m3",)))
 
 
 def edited_plan(**fields):

@@ -3,9 +3,11 @@
 import shutil
 import subprocess
 from pathlib import Path
+from typing import Any
 
 import pytest
 
+from requorum.base.errors import Refused
 from requorum.etcd.faults import EtcdFileError
 from requorum.etcd.mvcc import dbfile
 from requorum.etcd.wal import waldir
@@ -14,6 +16,7 @@ from requorum.features.rehearsal.cluster import Member
 from requorum.features.rehearsal.gateway import Gateway, RequestFailed, b64
 from requorum.features.rehearsal.load import Load
 from requorum.hosts.system import net
+from requorum.operations import hosts, plan
 from tests.limits import scaled_timeout
 
 from . import clusters
@@ -251,6 +254,21 @@ def test_unsurveyed_voters_must_be_declared_powered_off(requorum: Requorum, thre
     requorum.fails("member-not-surveyed", "plan", "-i", three.inventory, "--powered-off", "m2")
     requorum("plan", "-i", three.inventory, "--powered-off", "m2", "--powered-off", "m3", code=0)
     assert three.disks() == before
+
+
+def test_released_functions_accept_exactly_the_declared_voters(three: Cluster) -> None:
+    three.inventory.write_text(three.inventory.read_text().split("  m2:")[0])
+    released: Any = plan
+    with hosts.open_cluster(hosts.HostSelection(inventory_path=three.inventory, etcd_dir=three.etcd_dir)) as access:
+        judged, without = released.survey_for_plan(access, (), ["m2", "m3"], (), 0)
+        assert without == ()
+        assert released.recovery_obstacle(access, judged, ["m2"])
+        assert not released.recovery_obstacle(access, judged, ["m2", "m3"])
+        with pytest.raises(Refused) as caught:
+            released.plan_from_verdict(access, judged, powered_off=["m2"])
+        assert caught.value.code == "member-not-surveyed"
+        assert released.plan_from_verdict(access, judged, powered_off=["m2", "m3"]).plan.powered_off == ("m2", "m3")
+        assert plan.plan_recovery(access, powered_off=["m2", "m3"]).plan.powered_off == ("m2", "m3")
 
 
 @pytest.mark.etcd

@@ -6,6 +6,7 @@ import pytest
 
 from requorum.base.errors import RequorumError, UsageError
 from requorum.plans import names
+from requorum.plans.choices import Exclusions
 from requorum.plans.recover import make_plan
 from requorum.plans.replace import replace_plan
 from requorum.plans.skip_host import skip_hosts
@@ -80,7 +81,13 @@ def test_a_member_without_a_name_moves_to_another_host(name):
     members = (serving(n, NAMELESS, db=db(90, of=NAMELESS), config=config(n, (1, 2))) for n in (1, 2))
     survey = replace(cluster(*members, SPARE), powered_off=(off(address="10.0.0.3"),))
     plan = replace_plan(
-        survey, decide(survey), name, new_host="m4", run="r1", bin_dir="/opt", powered_off=["node3", "3"]
+        survey,
+        decide(survey),
+        name,
+        new_host="m4",
+        run="r1",
+        bin_dir="/opt",
+        exclusions=Exclusions(powered_off=("node3", "3")),
     )
     assert (plan.replaces, plan.replaced.host) == (3, "host4")
     assert "remove member" in steps(plan)
@@ -131,7 +138,9 @@ def test_run_continues_without_a_member_known_only_by_id():
 
 def test_a_warning_names_the_host_of_a_voter_that_has_only_an_id():
     survey = two_of_three(off(address="10.0.0.3"))
-    plan = make_plan(survey, decide(survey), run="r1", bin_dir="/opt", powered_off=("node3", "3"))
+    plan = make_plan(
+        survey, decide(survey), run="r1", bin_dir="/opt", exclusions=Exclusions(powered_off=("node3", "3"))
+    )
     (reason,) = [reason for reason in plan.warning_reasons if reason.code == "member-off"]
     assert (reason.subject, reason.text.split()[0]) == ("3", "node3")
     assert "requorum member replace node3" in reason.text

@@ -13,7 +13,7 @@ from requorum.deployments.staticpod.values import StaticPodDeployment
 from requorum.deployments.systemd.values import SystemdDeployment
 from requorum.hosts.etcd_programs.binaries import Binaries
 from requorum.plans import configuration, leased_keys
-from requorum.plans.choices import Choices
+from requorum.plans.choices import Choices, Exclusions
 from requorum.plans.losses import LeasedKey, LeasedKeys
 from requorum.plans.model import Plan, PlanMember
 from requorum.plans.recover import make_plan
@@ -58,8 +58,7 @@ def plan_of(
         decide(surveyed),
         run=run,
         bin_dir="/opt/etcd",
-        powered_off=powered_off,
-        without=without,
+        exclusions=Exclusions(powered_off=tuple(powered_off), without=tuple(without)),
         source_id=source_id,
     )
     return runbook.with_commands(plan)
@@ -437,7 +436,9 @@ def test_a_lost_host_among_static_pods_is_only_removed() -> None:
 
     def planned(surveyed: Survey, *off: str) -> Plan:
         return runbook.with_commands(
-            replace_plan(surveyed, decide(surveyed), "m3", run="r1", bin_dir="/opt", powered_off=off)
+            replace_plan(
+                surveyed, decide(surveyed), "m3", run="r1", bin_dir="/opt", exclusions=Exclusions(powered_off=off)
+            )
         )
 
     plan = planned(survey(*up), "m3")

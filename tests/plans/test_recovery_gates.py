@@ -9,6 +9,7 @@ from requorum.base.messages.hint import Hint
 from requorum.deployments.systemd.values import SystemdDeployment
 from requorum.hosts.connection import Connections
 from requorum.plans import effective_plan, leased_keys, outage
+from requorum.plans.choices import Exclusions
 from requorum.plans.losses import LeasedKey, LeasedKeys
 from requorum.plans.recover import make_plan
 from requorum.runs.state.journal import Journal
@@ -53,7 +54,7 @@ def plan_for(surveyed, **options):
         (cluster(*TWO, stopped(3, deployment=UNKNOWN)), {}, "deployment-unknown", 4),
         (cluster(*TWO, stopped(3, place=UNKNOWN)), {}, "layout-unknown", 4),
         (cluster(*TWO, stopped(3, certificates=(EXPIRED,))), {}, "certificate-invalid", 4),
-        (cluster(*TWO, stopped(3, process=RUNNING)), {"without": ["m3"]}, "member-running", 4),
+        (cluster(*TWO, stopped(3, process=RUNNING)), {"exclusions": Exclusions(without=("m3",))}, "member-running", 4),
         (V2_KEYS, {}, "v2-keys", 4),
         (cluster(lost(1), lost(2), stopped(3, db=UNKNOWN, log=GONE, tail=GONE)), {}, "disks-not-read", 4),
         (cluster(lost(1), lost(2), stopped(3, db=db(90, faults=1), log=GONE, tail=GONE)), {}, "disks-not-read", 4),

@@ -6,6 +6,7 @@ import pytest
 
 from requorum.base.errors import RequorumError
 from requorum.operations.health import health
+from requorum.plans.choices import Exclusions
 from requorum.plans.replace import replace_plan
 from requorum.plans.skip_host import skip_blocker, skip_hosts
 from requorum.verdict.decide import decide
@@ -115,7 +116,7 @@ def test_move_to_another_host_is_refused(others, new_host, code, exit_code):
 
 @pytest.mark.parametrize("old", [(), (unreachable(3),)], ids=["not surveyed", "unreachable"])
 def test_another_host_replaces_a_member_that_is_powered_off(old):
-    plan = plan_for(*QUORUM, *old, SPARE, new_host="host4", powered_off=["m3"])
+    plan = plan_for(*QUORUM, *old, SPARE, new_host="host4", exclusions=Exclusions(powered_off=("m3",)))
     assert steps(plan) == [step.replace("m3", "m4") for step in STEPS]
     assert plan.replaces == 3
     assert plan.initial_cluster == ",".join(f"m{n}={url(n)}" for n in (1, 2, 4))
@@ -212,7 +213,9 @@ def test_reinstalled_kubeadm_host_is_only_removed():
 @pytest.mark.parametrize(("size", "two_left"), [(3, True), (5, False)])
 def test_member_of_a_host_that_is_gone_is_only_removed(size, two_left):
     numbers = range(1, size + 1)
-    plan = plan_for(*(serving(n, peers(*numbers)) for n in numbers if n != 3), powered_off=["m3"])
+    plan = plan_for(
+        *(serving(n, peers(*numbers)) for n in numbers if n != 3), exclusions=Exclusions(powered_off=("m3",))
+    )
     assert (plan.lost, plan.replaces, warnings(plan)) == ("m3", 3, [("member-removed-only", "m3")])
     assert ("2 voters" in plan.warnings[0]) == two_left
 
@@ -226,7 +229,7 @@ def test_blank_host_of_an_unknown_installer_keeps_its_member():
 
 def test_lost_kubeadm_member_is_not_removed_twice():
     with pytest.raises(RequorumError) as caught:
-        plan_for(*(serving(n, peers(1, 2), deployment=POD) for n in (1, 2)), powered_off=["m3"])
+        plan_for(*(serving(n, peers(1, 2), deployment=POD) for n in (1, 2)), exclusions=Exclusions(powered_off=("m3",)))
     assert (caught.value.code, caught.value.exit_code) == ("not-a-member", 4)
 
 

@@ -18,6 +18,7 @@ from requorum.deployments.config import Hazard
 from requorum.deployments.workload.advice import for_target
 from requorum.hosts.workload_target import Target
 from requorum.plans import gates
+from requorum.plans.choices import NO_EXCLUSIONS
 from requorum.runs.state import lock
 from requorum.verdict.decide import decide
 from requorum.verdict.model import Finding, Verdict
@@ -113,7 +114,7 @@ def refusal_of(survey):
     verdict = decide(survey)
     assert msgspec.json.decode(msgspec.json.encode(verdict), type=Verdict) == verdict
     with pytest.raises(Refused) as raised:
-        gates.check_all(survey, verdict, ())
+        gates.check_all(survey, verdict, NO_EXCLUSIONS)
     return raised.value
 
 

@@ -14,6 +14,7 @@ from requorum.base.errors import Refused
 from requorum.cli.commands.member import replace_member
 from requorum.cli.commands.recover import recover
 from requorum.plans import gates, names
+from requorum.plans.choices import Exclusions
 from requorum.plans.guidance.actions import NO_ANSWERS, Ask, Done, Run, Situation
 from requorum.plans.guidance.next_step import next_action
 from requorum.plans.recover import make_plan
@@ -65,9 +66,10 @@ def plan(survey, verdict, args):
     command, rest = (recover, args[1:]) if args[0] == "recover" else (replace_member, args[2:])
     given = command.make_context(args[0], list(rest)).params
     off = names.from_survey(survey).with_other_names(given["powered_off"])
-    common = {"run": "r1", "bin_dir": BIN_DIR, "powered_off": off}
+    exclusions = Exclusions(powered_off=off, without=given.get("without", ()))
+    common = {"run": "r1", "bin_dir": BIN_DIR, "exclusions": exclusions}
     if args[0] == "recover":
-        return make_plan(survey, verdict, source_id=given["source"], without=given["without"], **common)
+        return make_plan(survey, verdict, source_id=given["source"], **common)
     return replace_plan(survey, verdict, given["name"], **common)
 
 

@@ -20,6 +20,7 @@ from hypothesis import strategies as st
 
 from requorum.base.errors import RequorumError
 from requorum.base.serialization import json_upgrade
+from requorum.plans.choices import Exclusions
 from requorum.plans.model import Plan
 from requorum.plans.recover import make_plan
 from requorum.survey.evidence import codec
@@ -549,7 +550,9 @@ def test_any_survey_has_a_deterministic_verdict(survey: Survey) -> None:
 @given(SURVEYS)
 def test_any_survey_has_a_plan_or_a_clean_error(survey: Survey) -> None:
     with contextlib.suppress(RequorumError):
-        assert make_plan(survey, decide(survey), run="r", bin_dir="/t", powered_off=("m1",)).phases
+        assert make_plan(
+            survey, decide(survey), run="r", bin_dir="/t", exclusions=Exclusions(powered_off=("m1",))
+        ).phases
 
 
 @few_examples

@@ -11,6 +11,7 @@ from requorum.base.errors import Refused
 from requorum.deployments.staticpod.values import StaticPodDeployment
 from requorum.hosts.connection import Connections
 from requorum.hosts.ssh.address import HERE
+from requorum.plans.choices import Exclusions
 from requorum.plans.replace import replace_plan
 from requorum.runs.state import journal
 from requorum.runs.steps.replace import remove_member
@@ -50,7 +51,9 @@ def context(tmp_path, monkeypatch, peer_port, removed):
     surveyed = survey(
         *(replace(sound(n), live=replace(alive(n), members=peers(1, 2, 3)), deployment=pod) for n in (1, 2))
     )
-    plan = replace_plan(surveyed, decide(surveyed), "m3", run="r1", bin_dir="/opt", powered_off=["m3"])
+    plan = replace_plan(
+        surveyed, decide(surveyed), "m3", run="r1", bin_dir="/opt", exclusions=Exclusions(powered_off=("m3",))
+    )
     tools = replace(TOOLS, etcdctl=str(etcdctl))
     members = tuple(
         replace(member, tools=tools, config=replace(member.config, endpoint=url)) for member in plan.members

@@ -9,6 +9,7 @@ from requorum.base.errors import Refused, StoppedMidway
 from requorum.deployments.staticpod.values import StaticPodDeployment
 from requorum.hosts.connection import Connections
 from requorum.hosts.ssh.address import HERE
+from requorum.plans.choices import Exclusions
 from requorum.plans.replace import replace_plan
 from requorum.runs.engine import hints, rollback
 from requorum.runs.state.journal import FINISHED, Journal
@@ -31,7 +32,7 @@ def replacement():
 
 def removal():
     pod = StaticPodDeployment(image="etcd:3.5.30-0")
-    return plan_for(*(replace(serving(n), deployment=pod) for n in (1, 2)), powered_off=["m3"])
+    return plan_for(*(replace(serving(n), deployment=pod) for n in (1, 2)), exclusions=Exclusions(powered_off=("m3",)))
 
 
 def context_for(plan):

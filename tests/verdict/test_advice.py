@@ -8,6 +8,7 @@ import pytest
 
 from requorum.base.errors import NoSource, RequorumError, Unreachable
 from requorum.plans import gates
+from requorum.plans.choices import Exclusions
 from requorum.plans.recover import make_plan
 from requorum.plans.replace import replace_plan
 from requorum.runs.verify import same_cluster
@@ -33,7 +34,7 @@ def serving(
     return replace(sound(number, at, at=at - 5), live=live)
 
 
-def planning_error(surveyed: Survey, **options: str) -> RequorumError:
+def planning_error(surveyed: Survey, **options: str | Exclusions) -> RequorumError:
     """Return the error that planning a recovery raises."""
     with pytest.raises(RequorumError) as caught:
         make_plan(surveyed, decide(surveyed), run="r1", bin_dir="/opt/etcd", **options)  # type: ignore[arg-type]
@@ -191,7 +192,7 @@ class TestRefusals:
         assert isinstance(planning_error(survey(lost(1), lost(2), lost(3))), NoSource)
 
     def test_powered_off_host_raises_unreachable_instead_of_no_source(self) -> None:
-        error = planning_error(survey(lost(1), lost(2)), powered_off=("m3",))  # type: ignore[arg-type]
+        error = planning_error(survey(lost(1), lost(2)), exclusions=Exclusions(powered_off=("m3",)))
         assert isinstance(error, Unreachable)
         assert "m3" in error.message
 
@@ -225,7 +226,12 @@ class TestRefusals:
         assert "--snapshot FILE" in error.hint
         assert not any(word in error.hint for word in ("leave", "exclude", "omit", "--without"))
         plan = make_plan(
-            surveyed, verdict, run="r1", bin_dir="/opt/etcd", powered_off=tuple(verdict.unsurveyed), source_id=chosen
+            surveyed,
+            verdict,
+            run="r1",
+            bin_dir="/opt/etcd",
+            exclusions=Exclusions(powered_off=tuple(verdict.unsurveyed)),
+            source_id=chosen,
         )
         assert (plan.kind, plan.named) == ("rebuild", True)
         assert plan.warning_reasons[0].key == ("source-chosen-undecided", chosen)

@@ -9,6 +9,7 @@ from requorum.base.errors import Refused
 from requorum.deployments.systemd.values import SystemdDeployment
 from requorum.hosts.system.hidden_data import HidingMount, MissingMount
 from requorum.plans import gates
+from requorum.plans.choices import Exclusions
 from requorum.plans.replace import replace_plan
 from requorum.survey.evidence import codec
 from requorum.survey.evidence.leftovers import Leftovers
@@ -57,7 +58,7 @@ def test_other_members_can_start_without_it(member):
     survey = evidence.survey(unmounted(member), evidence.sound(2), evidence.sound(3))
     verdict = decide(survey)
     assert set(verdict.start.members) == {"m2", "m3"}
-    gates.check_all(survey, verdict, (), "", ("m1",))
+    gates.check_all(survey, verdict, Exclusions(without=("m1",)))
 
 
 def test_member_is_not_replaced_over_its_volume():

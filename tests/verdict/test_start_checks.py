@@ -13,6 +13,7 @@ from requorum.hosts.system.files import free_for_root
 from requorum.hosts.system.peer_transfer import PeerTls
 from requorum.hosts.workload_target import Target
 from requorum.operations.health import readiness
+from requorum.plans.choices import Exclusions
 from requorum.plans.guidance.actions import Fix
 from requorum.plans.recover import make_plan
 from requorum.plans.replace import replace_plan
@@ -209,7 +210,7 @@ def test_a_minority_with_an_obstacle_can_be_left_out():
         plan(survey)
     assert "--without m3" in refused.value.hint
     survey = third(stopped(3, start=NO_ADDRESS, place={"read_only": True}))  # as the survey marks an excluded member
-    assert [member.name for member in plan(survey, without=["m3"]).started] == ["m1", "m2"]
+    assert [member.name for member in plan(survey, exclusions=Exclusions(without=("m3",))).started] == ["m1", "m2"]
 
 
 def test_a_full_disk_under_kubelet_refuses_a_run():

@@ -7,7 +7,7 @@ import math
 import sys
 import time
 from collections.abc import Callable, Iterator, Sequence
-from dataclasses import replace
+from dataclasses import fields, replace
 from functools import partial
 from pathlib import Path
 from typing import TYPE_CHECKING, Any, TypeVar
@@ -18,12 +18,14 @@ from click.core import ParameterSource
 from requorum.base.user_input import times_and_names
 from requorum.cli import auth_options, completion, option_groups
 from requorum.cli.option_groups import OptionGroup
+from requorum.plans.choices import NO_CHOICES, Choices
 from requorum.verdict.start_checks import RECORDED_REVISION, START_CHECKS
 
 if TYPE_CHECKING:
     from requorum.operations.hosts import HostSelection
 
 F = TypeVar("F", bound=Callable[..., Any])
+T = TypeVar("T")
 JSONPATH = "jsonpath="
 REPORT_FORMATS = ("table", "json", "yaml")
 _EXCLUDE_FROM_RECOVERY = (
@@ -167,10 +169,10 @@ def parse_point(ctx: click.Context, param: click.Parameter, text: str | None) ->
         raise click.BadParameter(f"{err.message}; {advice}") from None
 
 
-def selection_args(where: HostSelection, powered_off: Sequence[str] = ()) -> list[str]:
+def selection_args(where: HostSelection, choices: Choices = NO_CHOICES) -> list[str]:
     """Return the command-line arguments that pass the hosts and credentials in ``where`` to another command.
 
-    ``-i`` is included only if it was given on the command line.
+    ``-i`` is included only if it was given on the command line. Of the ``choices``, only ``--powered-off`` selects hosts.
     """
     args = _nonempty_args(
         ("-i", str(where.inventory_path or "") if where.typed else ""),
@@ -180,7 +182,7 @@ def selection_args(where: HostSelection, powered_off: Sequence[str] = ()) -> lis
         ("-u", where.user),
         ("--private-key", where.key),
         ("--etcd-dir", str(where.etcd_dir or "")),
-        *(("--powered-off", name) for name in powered_off),
+        *(("--powered-off", name) for name in choices.powered_off),
     )
     args += auth_options.credential_args(where.etcd_auth)
     args += _nonempty_args(*(("--identity", str(path)) for path in where.identities if path != where.kit))
@@ -199,8 +201,6 @@ def source_args(
     drop_leased_keys: bool = False,
 ) -> list[str]:
     """Return the arguments that pass the given recovery options to another command."""
-    from requorum.plans.choices import Choices
-
     choices = Choices(snapshots=(*snapshots,), source=source, without=(*without,), seen_revision=seen_revision)
     repeated = [*(("--store", url) for url in stores), *(("--ignore-check", name) for name in ignored_checks)]
     return [*replace(choices, drop_leased_keys=drop_leased_keys).args, *_nonempty_args(*repeated)]
@@ -255,6 +255,17 @@ def _selection(func: F, *, with_credentials: bool) -> F:
     command = shared(OptionGroup.CLUSTER, cluster_option)(command)
     result: F = host_selection(command)
     return result
+
+
+def as_choices(command: Callable[..., T]) -> Callable[..., T]:
+    """Pass every option that is named after a field of :class:`Choices` as ``choices``. This is the last decorator."""
+
+    @functools.wraps(command)
+    def wrapped(*args: Any, **kwargs: Any) -> T:
+        given = {field.name: kwargs.pop(field.name) for field in fields(Choices) if field.name in kwargs}
+        return command(*args, choices=Choices(**given), **kwargs)
+
+    return wrapped
 
 
 def credentials(func: F) -> F:

@@ -23,6 +23,7 @@ from requorum.operations.hosts import ClusterAccess
 from requorum.operations.operator import Operator
 from requorum.operations.support.blockers import Blockers
 from requorum.plans import gates
+from requorum.plans.choices import Choices
 from requorum.reports.runs import FenceRow, Fences
 from requorum.runs.state import journal, lock, traces
 from requorum.runs.steps.common import pin_images, start
@@ -34,7 +35,10 @@ from requorum.verdict.checks.live_cluster import may_be_serving
 from requorum.verdict.cluster.wal_checks import is_running
 from requorum.verdict.explain.text import describe_serving
 
-__all__ = ["Target", "fence", "lift"]
+__all__ = [
+    "Target",
+    "fence",
+]
 
 Target = MemberEvidence | HostEvidence
 
@@ -78,22 +82,19 @@ def fence(world: ClusterAccess, operator: Operator, *, powered_off: Sequence[str
     return Fences(lifted=False, hosts=tuple(rows))
 
 
-def lift(
-    world: ClusterAccess, *, powered_off: Sequence[str] = (), run: str = "", options: Sequence[str] = ()
-) -> Fences:
+def lift_fences(world: ClusterAccess, choices: Choices, *, run: str = "", options: Sequence[str] = ()) -> Fences:
     """Lift the fences set by :func:`fence` and restart the services.
 
     This also clears the locks, kubelet fences and control plane fences left by runs that have ended. Member starts are
     staggered, because etcd members that start together can block while querying each other.
 
-    - ``powered_off``: hosts or members that are known to be powered off
     - ``run``: a run ID; release only that run's fences, locks and pinned container images, even if the members have no
       record of the run
     - ``options``: command-line options that select these hosts, to append to suggested commands
 
     Raises Refused if ``run`` identifies an unfinished run, another cluster's run, or a manual fence.
     """
-    survey = surveys.survey_hosts(world, (), powered_off, in_full=False)
+    survey = surveys.survey_hosts(world, (), choices.powered_off, in_full=False)
     blockers = Blockers(world, surveys.assess(survey), options)
     if run:
         _require_liftable(blockers, run)

@@ -15,52 +15,37 @@ from requorum.operations import after_recovery, recover
 from requorum.operations import plan as plans
 from requorum.operations.hosts import ClusterAccess, HostSelection
 from requorum.operations.operator import Operator
+from requorum.plans.choices import Choices
 from requorum.plans.gates import NothingToRecover
 from requorum.reports.runs import Recovery
 from requorum.runs.engine import hints
 from requorum.runs.state.journal import Journal
 
 
-def recover_all(
-    worlds: Sequence[ClusterAccess],
-    operator: Operator,
-    *,
-    powered_off: Sequence[str] = (),
-    without: Sequence[str] = (),
-    tell: Callable[[str], object] = str,
-    drop_leased_keys: bool = False,
+def recover_clusters(
+    worlds: Sequence[ClusterAccess], operator: Operator, choices: Choices, tell: Callable[[str], object]
 ) -> Iterator[Recovery]:
     """Recover each cluster in ``worlds`` in turn and yield its report. Clusters that are serving are skipped.
 
-    - ``powered_off``: hosts or members that are known to be powered off
-    - ``without``: members to leave unchanged; their disks are still read for the verdict
-    - ``tell``: receives a message for each skipped cluster
-    - ``drop_leased_keys``: delete the leased keys that may go back to a former holder, before clients can connect
+    The same ``choices`` apply to every cluster. ``tell`` receives a message for each skipped one.
 
     Raises Refused, before stopping anything, if all clusters are serving or any cluster's recovery is refused during
     planning. Raises StoppedMidway if a step fails after a change.
     """
-    recovered = _recover_each(worlds, operator, powered_off, without, tell, drop_leased_keys)
+    recovered = _recover_each(worlds, operator, choices, tell)
     yield from after_recovery.run_and_report_all(
         recovered, worlds[0].where if worlds else HostSelection(), operator, worlds
     )
 
 
 def _recover_each(
-    clusters: Sequence[ClusterAccess],
-    operator: Operator,
-    powered_off: Sequence[str],
-    without: Sequence[str],
-    notify: Callable[[str], object],
-    drop_leased_keys: bool,
+    clusters: Sequence[ClusterAccess], operator: Operator, choices: Choices, notify: Callable[[str], object]
 ) -> Iterator[Recovery]:
     operator.gate_presence()
     planned = []
     for access in clusters:
         try:
-            made = plans.plan_recovery(
-                access, powered_off=powered_off, without=without, drop_leased_keys=drop_leased_keys
-            )
+            made = plans.plan_as_chosen(access, choices)
             planned.append((made, access))
         except NothingToRecover as err:
             notify(f"{access.inventory.cluster}: {err.message}")

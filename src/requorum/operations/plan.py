@@ -36,7 +36,7 @@ from requorum.plans import (
     stored_backups,
 )
 from requorum.plans import repairs as host_repairs
-from requorum.plans.choices import Choices
+from requorum.plans.choices import Choices, Exclusions
 from requorum.plans.gates import NothingToRecover
 from requorum.plans.guidance import next_step
 from requorum.plans.guidance.actions import Answers, Run, Situation
@@ -61,12 +61,9 @@ __all__ = [
     "expand_powered_off",
     "load",
     "new_run_id",
-    "plan_from_verdict",
     "plan_recovery",
-    "recovery_obstacle",
     "require_powered_off",
     "save",
-    "survey_for_plan",
 ]
 
 
@@ -98,23 +95,28 @@ def plan_recovery(
     Raises Refused if a recovery is unnecessary or unsafe, NoSource if no data is usable, Unreachable if no host
     responds, and UsageError for an unknown name.
     """
-    judged, excluded = survey_for_plan(world, snapshots, powered_off, without, seen_revision, source, salvage=True)
-    survey, verdict = judged.survey, judged.verdict
+    choices = Choices(
+        snapshots=tuple(snapshots),
+        source=source,
+        powered_off=tuple(powered_off),
+        without=tuple(without),
+        seen_revision=seen_revision,
+        renew_certificates=renew_certificates,
+        change_address=tuple(change_address),
+        drop_leased_keys=drop_leased_keys,
+        repair_files=repair_files,
+    )
+    return plan_as_chosen(world, choices)
+
+
+def plan_as_chosen(world: ClusterAccess, choices: Choices) -> PlanReport:
+    """Run :func:`plan_recovery` with the choices as one value."""
+    judged, choices = survey_as_chosen(world, choices, salvage=True)
+    survey, verdict, snapshots = judged.survey, judged.verdict, choices.snapshots
     try:
-        planned = plan_from_verdict(
-            world,
-            judged,
-            powered_off=powered_off,
-            without=excluded,
-            source=source,
-            renew_certificates=renew_certificates,
-            change_address=change_address,
-            repair_files=repair_files,
-            snapshots=snapshots,
-            drop_leased_keys=drop_leased_keys,
-        )
+        planned = plan_from_survey(world, judged, choices)
     except Refused:
-        if not source or gates.members_with_leader(survey):
+        if not choices.source or gates.members_with_leader(survey):
             for note in unused_snapshots.notes(
                 snapshots, survey, verdict, unused_snapshots.recommended_source(verdict)
             ):
@@ -131,66 +133,44 @@ def plan_recovery(
     )
 
 
-def survey_for_plan(
-    world: ClusterAccess,
-    snapshots: Sequence[str],
-    powered_off: Sequence[str],
-    without: Sequence[str],
-    seen_revision: int,
-    source: str = "",
-    stores: StoreSearch | bool = True,
-    *,
-    salvage: bool = False,
-) -> tuple[SurveyAndVerdict, tuple[str, ...]]:
-    """Survey the cluster in full. Return the survey with its verdict, and the members that ``without`` names."""
+def survey_as_chosen(
+    world: ClusterAccess, choices: Choices, *, stores: StoreSearch | bool = True, salvage: bool = False
+) -> tuple[SurveyAndVerdict, Choices]:
+    """Survey the cluster in full. Return the survey with its verdict, and the choices with ``without`` as member names."""
     survey = surveys.survey_hosts(
-        world, snapshots, powered_off, in_full=True, source=source, stores=stores, salvage=salvage
+        world,
+        choices.snapshots,
+        choices.powered_off,
+        in_full=True,
+        source=choices.source,
+        stores=stores,
+        salvage=salvage,
     )
-    excluded = _resolve_members(survey, without)
-    return surveys.assess(resurvey.mark_read_only(survey, excluded), seen_revision), excluded
+    choices = replace(choices, without=_resolve_members(survey, choices.without))
+    return surveys.assess(resurvey.mark_read_only(survey, choices.without), choices.seen_revision), choices
 
 
-def plan_from_verdict(
-    world: ClusterAccess,
-    judged: SurveyAndVerdict,
-    *,
-    powered_off: Sequence[str],
-    without: Sequence[str] = (),
-    source: str = "",
-    renew_certificates: bool = False,
-    change_address: Sequence[str] = (),
-    snapshots: Sequence[str] = (),
-    drop_leased_keys: bool = False,
-    repair_files: bool = False,
-) -> PlanReport:
-    """Plan a recovery from ``judged``, which must hold a current, full survey and its verdict.
+def plan_from_survey(world: ClusterAccess, judged: SurveyAndVerdict, choices: Choices) -> PlanReport:
+    """Plan a recovery from a current, full survey. Pass the results of :func:`survey_as_chosen`.
 
-    ``snapshots`` are those that the survey was given, for the suggested commands. See :func:`plan_recovery` for
-    the other parameters and the errors.
+    The seen revision is the survey's. See :func:`plan_recovery` for the errors.
     """
-    off = expand_powered_off(world, judged.survey, powered_off)
-    require_powered_off(world, judged.survey, off)
+    exclusions = exclusions_for(world, judged.survey, choices)
+    require_powered_off(world, judged.survey, exclusions.powered_off)
     search = recovery_stores.search_for(world.inventory, world.where.stores)
-    choices = Choices(
-        source=source, powered_off=(*powered_off,), without=(*without,), drop_leased_keys=drop_leased_keys
-    )
-    choices = replace(choices, renew_certificates=renew_certificates, change_address=(*change_address,))
-    choices = replace(
-        choices, repair_files=repair_files, snapshots=(*snapshots,), seen_revision=judged.survey.seen_revision
-    )
+    choices = replace(choices, seen_revision=judged.survey.seen_revision)
     actual = judged
     judged, found = with_repairs(world, actual, choices)
     try:
         is_down = judged.survey.stores.searched and not gates.members_with_leader(judged.survey)
-        judged, repairs = with_key_files(world, judged, search if is_down else None, without)
+        judged, repairs = with_key_files(world, judged, search if is_down else None, exclusions.without)
         plan = recover.make_plan(
             judged.survey,
             judged.verdict,
             run=new_run_id(),
             bin_dir=world.programs.folder if world.programs else "",
-            powered_off=off,
-            without=without,
-            source_id=surveys.resolve_source(judged.survey, source),
+            exclusions=exclusions,
+            source_id=surveys.resolve_source(judged.survey, choices.source),
         )
     except RequorumError as err:
         if isinstance(err, obstacles.Obstructed) and (
@@ -206,7 +186,7 @@ def plan_from_verdict(
         raise
     plan = add_warnings(key_files.add_to(plan, repairs.files), *repairs.problems)
     plan = host_repairs.add_to(plan, found.repair, found.warnings)
-    if drop_leased_keys:
+    if choices.drop_leased_keys:
         plan = leased_keys.with_drop(plan)
     if judged.survey.stores.searched:
         files_of(world.connections).stores(search.stores)  # the survey may have used other connections
@@ -302,7 +282,7 @@ def with_kept(world: ClusterAccess, planned: PlanReport) -> PlanReport:
     return replace(planned, kept=contents.count_kept(world, judged, planned.plan.source))
 
 
-def recovery_obstacle(world: ClusterAccess, judged: SurveyAndVerdict, powered_off: Sequence[str] = ()) -> str:
+def find_obstacle(world: ClusterAccess, judged: SurveyAndVerdict, choices: Choices) -> str:
     """Explain why a recovery would be refused.
 
     Return an empty string if no refusal is expected, or if the verdict does not call for a recovery.
@@ -310,11 +290,11 @@ def recovery_obstacle(world: ClusterAccess, judged: SurveyAndVerdict, powered_of
     if judged.verdict.kind not in (START_AS_IS, REBUILD):
         return ""
     try:
-        off, bin_dir = (
-            expand_powered_off(world, judged.survey, powered_off),
-            world.programs.folder if world.programs else "",
+        exclusions = exclusions_for(world, judged.survey, choices)
+        bin_dir = world.programs.folder if world.programs else ""
+        planned = recover.make_plan(
+            judged.survey, judged.verdict, run=new_run_id(), bin_dir=bin_dir, exclusions=exclusions
         )
-        planned = recover.make_plan(judged.survey, judged.verdict, run=new_run_id(), bin_dir=bin_dir, powered_off=off)
     except obstacles.Obstructed as err:  # the verdict's screen already has each obstacle and its fix
         return f"apply each fix first; {err.ways_past}"
     except RequorumError as err:
@@ -345,6 +325,14 @@ def _resolve_members(survey: Survey, without: Sequence[str]) -> tuple[str, ...]:
 def new_run_id() -> str:
     """Return a new run ID, made of the current UTC time and four random hex digits."""
     return f"{datetime.datetime.now(datetime.UTC):%Y%m%d-%H%M%S}-{secrets.token_hex(2)}"
+
+
+def exclusions_for(world: ClusterAccess, survey: Survey, choices: Choices) -> Exclusions:
+    """Return what a plan must leave alone. ``choices.without`` must hold member names.
+
+    Raises UsageError if a powered-off name is unknown or ambiguous.
+    """
+    return Exclusions(powered_off=expand_powered_off(world, survey, choices.powered_off), without=choices.without)
 
 
 def expand_powered_off(world: ClusterAccess, survey: Survey, powered_off: Sequence[str]) -> tuple[str, ...]:

@@ -30,6 +30,7 @@ from requorum.operations.health.readiness import CheckResult
 from requorum.operations.hosts import ClusterAccess, unreachable_hint
 from requorum.plans import outage, recover
 from requorum.plans.authentication import user_store
+from requorum.plans.choices import Choices
 from requorum.plans.model import PlanMember
 from requorum.reports.ready import Ready, ReadyHost
 from requorum.runs import manual_recovery
@@ -55,10 +56,13 @@ def check_ready(world: ClusterAccess, *, powered_off: Sequence[str] = ()) -> Rea
 
     Hosts in ``powered_off`` are skipped. A failure on a host is reported as a finding instead of being raised.
     """
+    choices = Choices(powered_off=tuple(powered_off))
     survey = gather.survey_hosts(
-        world.inventory, world.connections, world.programs, in_full=False, powered_off=powered_off
+        world.inventory, world.connections, world.programs, in_full=False, powered_off=choices.powered_off
     )
-    survey = surveys.without_powered_off(world, recovery_stores.note_skipped(survey, world.inventory), powered_off)
+    survey = surveys.without_powered_off(
+        world, recovery_stores.note_skipped(survey, world.inventory), choices.powered_off
+    )
     verdict, run = decide(survey), f"by-hand-{plans.new_run_id()}"
     bin_dir = world.programs.folder if world.programs else ""
     members = {
@@ -78,7 +82,7 @@ def check_ready(world: ClusterAccess, *, powered_off: Sequence[str] = ()) -> Rea
     findings += [*readiness.start_obstacles(verdict), *_check_local_space(survey)]
     if problem := access.check_on_disk(survey, world.connections):
         findings.append(readiness.credentials_finding(problem))
-    findings += readiness.cluster_findings(survey, verdict, plans.expand_powered_off(world, survey, powered_off))
+    findings += readiness.cluster_findings(survey, verdict, plans.exclusions_for(world, survey, choices))
     backups = interfaces.backups.read_stores(world, survey)
     findings += backup_age.findings(backups)
     findings, accepted = check.without_accepted(findings, world.inventory.accepted)

@@ -24,6 +24,7 @@ from requorum.operations.operator import Operator
 from requorum.operations.support import lost_source, restart_offer, restore_run, run_hosts, unused_snapshots
 from requorum.operations.support.blockers import Blockers
 from requorum.plans import leased_keys, repaired_survey
+from requorum.plans.choices import Choices
 from requorum.plans.model import Plan
 from requorum.plans.names import from_plan
 from requorum.plans.regressions import find_regressions
@@ -90,23 +91,28 @@ def recover(
     a safety check fails or the operator declines, and Locked if another run holds a lock. Raises StoppedMidway if a
     step fails after a change; the run can then be resumed or rolled back.
     """
-    operator.gate_presence()
-    planned = plans.plan_recovery(
-        world,
-        snapshots=snapshots,
+    choices = Choices(
+        snapshots=tuple(snapshots),
         source=source,
-        powered_off=powered_off,
-        without=without,
+        powered_off=tuple(powered_off),
+        without=tuple(without),
         seen_revision=seen_revision,
         renew_certificates=renew_certificates,
-        change_address=change_address,
-        repair_files=repair_files,
+        change_address=tuple(change_address),
         drop_leased_keys=drop_leased_keys,
+        repair_files=repair_files,
     )
+    return recover_as_chosen(world, operator, choices)
+
+
+def recover_as_chosen(world: ClusterAccess, operator: Operator, choices: Choices) -> Recovery:
+    """Run :func:`recover` with the choices as one value."""
+    operator.gate_presence()
+    planned = plans.plan_as_chosen(world, choices)
     (report,) = after_recovery.run_and_report_all([start_run(planned, world, operator)], world.where, operator, [world])
-    if snapshots and planned.plan.source and report.source != planned.plan.source.id:  # changed after fencing
+    if choices.snapshots and planned.plan.source and report.source != planned.plan.source.id:  # changed after fencing
         used = journals.load(report.run).plan.source
-        for note in unused_snapshots.notes(snapshots, planned.survey, planned.verdict, used):
+        for note in unused_snapshots.notes(choices.snapshots, planned.survey, planned.verdict, used):
             world.where.tell(note)
     return report
 

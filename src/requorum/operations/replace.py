@@ -9,6 +9,7 @@ from requorum.operations.hosts import ClusterAccess
 from requorum.operations.operator import Operator
 from requorum.operations.support.blockers import Blockers
 from requorum.plans import names
+from requorum.plans.choices import Choices
 from requorum.plans.replace import is_serving_voter, replace_plan, resolve_member
 from requorum.reports.plan import PlanReport
 from requorum.reports.runs import Recovery
@@ -17,27 +18,25 @@ from requorum.runs.engine import runbook
 from requorum.runs.support import live_guard
 from requorum.verdict.checks import refusals
 
-__all__ = ["plan_replacement", "replace"]
+__all__ = ["replace"]
 
 
-def plan_replacement(world: ClusterAccess, name: str, *, on: str = "", powered_off: Sequence[str] = ()) -> PlanReport:
+def preview(world: ClusterAccess, name: str, choices: Choices, *, on: str = "") -> PlanReport:
     """Plan the replacement of the member ``name``, without changing anything. Raises Refused if it would be unsafe.
 
     ``on`` is the inventory host for the new member, and defaults to the old member's host.
     """
-    return _plan(world, _survey(world, powered_off), name, on, powered_off)
+    return _plan(world, _survey(world, choices), name, on, choices)
 
 
-def _survey(access: ClusterAccess, powered_off: Sequence[str]) -> SurveyAndVerdict:
-    survey = surveys.survey_hosts(access, (), powered_off, in_full=False)
+def _survey(access: ClusterAccess, choices: Choices) -> SurveyAndVerdict:
+    survey = surveys.survey_hosts(access, (), choices.powered_off, in_full=False)
     refusals.require_no_distribution(survey)
     check.require_root(access, survey)
     return surveys.assess(survey)
 
 
-def _plan(
-    access: ClusterAccess, assessment: SurveyAndVerdict, name: str, on: str, powered_off: Sequence[str]
-) -> PlanReport:
+def _plan(access: ClusterAccess, assessment: SurveyAndVerdict, name: str, on: str, choices: Choices) -> PlanReport:
     plan = replace_plan(
         assessment.survey,
         assessment.verdict,
@@ -45,7 +44,7 @@ def _plan(
         new_host=on,
         run=plans.new_run_id(),
         bin_dir=access.programs.folder if access.programs else "",
-        powered_off=plans.expand_powered_off(access, assessment.survey, powered_off),
+        exclusions=plans.exclusions_for(access, assessment.survey, choices),
         inventory=access.inventory,
     )
     statuses = [member.known_live for member in assessment.survey.members if member.known_live]
@@ -63,12 +62,13 @@ def replace(
     cluster. Raises Refused if a safety check fails, Locked if another run holds a lock, and StoppedMidway if a step
     fails after a change.
     """
+    choices = Choices(powered_off=tuple(powered_off))
     operator.gate_presence()
-    assessment = _survey(world, powered_off)
-    if not on and _finish_rollback(world, assessment, name, operator, powered_off):
-        assessment = _survey(world, powered_off)
-    planned = _plan(world, assessment, name, on, powered_off)
-    name = resolve_member(names.from_survey(planned.survey), name, new_host=on, powered_off=powered_off)
+    assessment = _survey(world, choices)
+    if not on and _finish_rollback(world, assessment, name, operator, choices):
+        assessment = _survey(world, choices)
+    planned = _plan(world, assessment, name, on, choices)
+    name = resolve_member(names.from_survey(planned.survey), name, may_be_gone=bool(on) or name in choices.powered_off)
     if any(member.name == name and is_serving_voter(member) for member in planned.survey.members):
         text = (
             f"{name} is still serving. It will be STOPPED before you are asked to confirm its replacement, and "
@@ -79,10 +79,10 @@ def replace(
 
 
 def _finish_rollback(
-    access: ClusterAccess, assessment: SurveyAndVerdict, name: str, operator: Operator, powered_off: Sequence[str]
+    access: ClusterAccess, assessment: SurveyAndVerdict, name: str, operator: Operator, choices: Choices
 ) -> bool:
     """Finish any rollback that skipped this member's host, and return whether one was finished."""
-    name = resolve_member(names.from_survey(assessment.survey), name, powered_off=powered_off)
+    name = resolve_member(names.from_survey(assessment.survey), name, may_be_gone=name in choices.powered_off)
     blockers = Blockers(access, assessment)
     for run in sorted({stored.run for _, stored in blockers.kept_runs()}):
         if (member := blockers.awaited(run)) and member.name == name:

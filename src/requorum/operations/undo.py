@@ -7,7 +7,6 @@ set-aside data.
 
 from collections.abc import Sequence
 from dataclasses import replace
-from functools import partial
 
 from requorum.base.errors import NoSource, Refused, RequorumError, UsageError
 from requorum.base.messages.hint import Hint
@@ -17,6 +16,7 @@ from requorum.operations import recover
 from requorum.operations.hosts import HostSelection
 from requorum.operations.operator import Operator
 from requorum.operations.support import run_hosts
+from requorum.plans.choices import Choices
 from requorum.plans.obstacles import Obstructed
 from requorum.reports.runs import Recovery
 from requorum.runs.engine import hints, newer_data
@@ -31,20 +31,19 @@ from requorum.verdict.explain.text import describe_serving
 UNCHANGED = "nothing was changed"
 
 
-def undo_rollback(
-    run: str, at: HostSelection, operator: Operator, *, powered_off: Sequence[str] = (), again: Sequence[str] = ()
+def recover_set_aside(
+    run: str, at: HostSelection, operator: Operator, choices: Choices, *, again: Sequence[str] = ()
 ) -> Recovery:
     """Recover from the data set aside by the rollback of ``run``. The report warns if writes may be missing.
 
-    - ``powered_off``: hosts or members that are known to be powered off
-    - ``again``: command-line options that select these hosts, to append to suggested commands
+    ``again`` has the command-line options that select these hosts, to append to suggested commands.
 
     Raises UsageError if the run was not rolled back, NoSource if no set-aside db is usable, and Refused if the cluster
     is serving or the data was already restored. Errors from the recovery itself propagate.
     """
     operator.gate_presence()
     at = run_hosts.selection_for_run(run, at)
-    with recover.open_run(run, at, powered_off) as journal:
+    with recover.open_run(run, at, choices.powered_off) as journal:
         recover.require_recovery_run(journal)
         if journal.state not in (journals.ROLLED_BACK, journals.ROLLING_BACK):
             raise UsageError(f"run {run} was not rolled back, so there is nothing to undo", hint=hints.hint(journal))
@@ -56,18 +55,18 @@ def undo_rollback(
         if gap:
             at.tell(f"warning: {gap}")
         snapshot = _build_snapshot(context, best, at)
-    with run_hosts.open_plan_cluster(journal.plan, at, powered_off) as access:
+    with run_hosts.open_plan_cluster(journal.plan, at, choices.powered_off) as access:
         source, repairs = source_ids.of_snapshot(snapshot.path), journal.plan.repairs
-        start = partial(
-            recover.recover, access, operator, snapshots=[str(snapshot)], source=source, powered_off=powered_off
-        )
+        choices = replace(choices, snapshots=(str(snapshot),), source=source)
         try:
-            report = start()
+            report = recover.recover_as_chosen(access, operator, choices)
         except Obstructed:  # the rollback has also undone the run's repairs, unless the operator has made them since
             if not repairs:
                 raise
-            moves = [*dict.fromkeys(f"{move.host}={move.new}" for move in repairs.moves)]
-            report = start(renew_certificates=any(host.renewals for host in repairs.hosts), change_address=moves)
+            moves = tuple(dict.fromkeys(f"{move.host}={move.new}" for move in repairs.moves))
+            renews = any(host.renewals for host in repairs.hosts)
+            choices = replace(choices, renew_certificates=renews, change_address=moves)
+            report = recover.recover_as_chosen(access, operator, choices)
     return add_warnings(report, Reason(code="set-aside-data-incomplete", text=gap)) if gap else report
 
 

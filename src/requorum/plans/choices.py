@@ -1,4 +1,7 @@
-"""What the operator adds to a survey or a plan."""
+"""What the operator chose. The choices travel as one value, so a new one needs no new parameter on the way.
+
+:class:`Choices` has the names as they were typed. :class:`Exclusions` has them as a plan needs them, after a survey.
+"""
 
 from dataclasses import dataclass
 
@@ -48,3 +51,19 @@ class Choices:
 
 
 NO_CHOICES = Choices()
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class Exclusions:
+    """The hosts and members that a plan leaves alone, under the names that the survey and the verdict use.
+
+    - ``powered_off``: every name of each host or member that is known to be off. A voter that is listed here no longer
+      refuses a recovery, although it cannot be fenced.
+    - ``without``: the members that the run must not touch. Their disks still count as evidence.
+    """
+
+    powered_off: tuple[str, ...] = ()
+    without: tuple[str, ...] = ()
+
+
+NO_EXCLUSIONS = Exclusions()

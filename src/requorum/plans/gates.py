@@ -9,6 +9,7 @@ from requorum.base.messages.reasons import Reason
 from requorum.base.messages.suggestion import Suggestion, suggest
 from requorum.base.shell.shellwords import join, operands, quote, repeated
 from requorum.plans import names, obstacles
+from requorum.plans.choices import NO_EXCLUSIONS, Exclusions
 from requorum.survey.evidence import source_ids
 from requorum.survey.evidence.advice import advice_for
 from requorum.survey.evidence.codes import NO_DATA_CODES
@@ -37,15 +38,13 @@ class NothingToRecover(Refused):
     default_code = "nothing-to-recover"
 
 
-def check_all(
-    survey: Survey, verdict: Verdict, powered_off: Sequence[str], source_id: str = "", without: Sequence[str] = ()
-) -> None:
+def check_all(survey: Survey, verdict: Verdict, exclusions: Exclusions, source_id: str = "") -> None:
     """Run the safety checks for a recovery, and raise Refused at the first one that fails.
 
-    - ``source_id``: an explicitly chosen recovery source. It lets the recovery proceed even if the verdict is undecided
-      or etcd v2 keys would be lost. All other checks still apply.
-    - ``without``: members that the run must not touch.
+    ``source_id`` is an explicitly chosen recovery source. It lets the recovery proceed even if the verdict is undecided
+    or etcd v2 keys would be lost. All other checks still apply.
     """
+    without = exclusions.without
     snapshot = next((bare_snapshot(survey, source) for source in verdict.sources if source.id == source_id), None)
     refusal = refusals.for_snapshot(survey, snapshot, without) if snapshot else None
     if refusal:
@@ -83,19 +82,17 @@ def check_all(
     reason, hint = leftovers.v2_refusal(survey)
     if reason and verdict.kind == model.REBUILD and not source_id:
         raise Refused(reason, code="v2-keys", hint=hint)
-    _check_hosts(survey, verdict, powered_off, without)
+    _check_hosts(survey, verdict, exclusions)
 
 
-def check_restore(
-    survey: Survey, verdict: Verdict, snapshot: DbEvidence | None, powered_off: Sequence[str], without: Sequence[str]
-) -> None:
+def check_restore(survey: Survey, verdict: Verdict, snapshot: DbEvidence | None, exclusions: Exclusions) -> None:
     """Run the safety checks for a restore, which accepts any verdict. Raises Refused at the first one that fails."""
-    if refusal := refusals.for_snapshot(survey, snapshot, without):
+    if refusal := refusals.for_snapshot(survey, snapshot, exclusions.without):
         raise Refused(refusal.text, code=refusal.code, changed="nothing was changed", hint=refusal.hint)
     if verdict.refusal and verdict.refusal_code not in ("version-mismatch", "files-denied"):
         refused = Refused(verdict.refusal, code=verdict.refusal_code, hint=verdict.advice)
-        _require_startable(survey, verdict, without, refused)
-    _check_hosts(survey, verdict, powered_off, without)
+        _require_startable(survey, verdict, exclusions.without, refused)
+    _check_hosts(survey, verdict, exclusions)
 
 
 def bare_snapshot(survey: Survey, source: Source) -> DbEvidence | None:
@@ -106,12 +103,12 @@ def bare_snapshot(survey: Survey, source: Source) -> DbEvidence | None:
     return next((file.readable_db for file in snapshots if (file.host, file.path) == (source.host, source.db)), None)
 
 
-def _check_hosts(survey: Survey, verdict: Verdict, powered_off: Sequence[str], without: Sequence[str]) -> None:
+def _check_hosts(survey: Survey, verdict: Verdict, exclusions: Exclusions) -> None:
     if not survey.members:
         raise UsageError("cannot recover a cluster with no members", hint="list the members in the inventory")
-    _check_exclusions(survey, without)
-    _check_members(survey, verdict, without)
-    _require_voters_surveyed(survey, verdict, powered_off)
+    _check_exclusions(survey, exclusions.without)
+    _check_members(survey, verdict, exclusions.without)
+    _require_voters_surveyed(survey, verdict, exclusions)
 
 
 def _is_denied(member: MemberEvidence) -> bool:
@@ -351,12 +348,12 @@ def _data_dirs_hint(survey: Survey) -> str:
     return f"run `requorum survey --verify {join(data_dirs)}` to read the data dirs that were found; otherwise, "
 
 
-def _require_voters_surveyed(survey: Survey, verdict: Verdict, powered_off: Sequence[str]) -> None:
+def _require_voters_surveyed(survey: Survey, verdict: Verdict, exclusions: Exclusions) -> None:
     """Raise Refused if a voter was neither surveyed nor declared powered off.
 
     Such voters cannot be fenced, so they could form a separate cluster.
     """
-    if voters := [name for name in verdict.unsurveyed if name not in powered_off]:
+    if voters := [name for name in verdict.unsurveyed if name not in exclusions.powered_off]:
         cluster_names = names.from_survey(survey)
         labels = [cluster_names.label(voter) for voter in voters]
         urls = ", ".join(
@@ -372,7 +369,7 @@ def _require_voters_surveyed(survey: Survey, verdict: Verdict, powered_off: Sequ
         )
 
 
-def choose_source(survey: Survey, verdict: Verdict, source_id: str, powered_off: Sequence[str] = ()) -> Source:
+def choose_source(survey: Survey, verdict: Verdict, source_id: str, exclusions: Exclusions = NO_EXCLUSIONS) -> Source:
     """Return the recovery source with the ID ``source_id``, or the best one if ``source_id`` is empty.
 
     Raises UsageError for an unknown ID. Calls :func:`raise_no_source` if there is nothing to rebuild from.
@@ -382,7 +379,7 @@ def choose_source(survey: Survey, verdict: Verdict, source_id: str, powered_off:
             text = f"the salvage for {source_id!r} failed: {salvaged.failure}"
             raise Refused(text, code="disks-not-read", hint="fix the problem, then rerun the command")
     if not verdict.sources:
-        raise_no_source(survey, verdict, powered_off)
+        raise_no_source(survey, verdict, exclusions)
     if not source_id:
         return verdict.sources[0]
     for source in verdict.sources:
@@ -445,7 +442,7 @@ def require_stores_read(survey: Survey, verdict: Verdict, source_id: str) -> Non
     )
 
 
-def raise_no_source(survey: Survey, verdict: Verdict, powered_off: Sequence[str] = ()) -> None:
+def raise_no_source(survey: Survey, verdict: Verdict, exclusions: Exclusions) -> None:
     """Raise an error that explains why there is nothing to rebuild from.
 
     Raises Unreachable if a host is down, and Refused if a file was not read in full or a snapshot is from another
@@ -459,7 +456,7 @@ def raise_no_source(survey: Survey, verdict: Verdict, powered_off: Sequence[str]
                 suggest("restore", *operands(finding.subject), "--dry-run"),
             )
             raise Refused(text, code="snapshot-other-cluster", hint=hint)
-    off = [*powered_off, *(member.name for member in survey.members if not member.reachable)]
+    off = [*exclusions.powered_off, *(member.name for member in survey.members if not member.reachable)]
     if off:
         raise Unreachable(
             f"found no usable data to rebuild from so far; the disks of {', '.join(dict.fromkeys(off))} were not read",

@@ -8,6 +8,7 @@ from requorum.base.messages.reasons import Reason, with_warnings
 from requorum.etcd.versions import minor_of
 from requorum.hosts.etcd_programs.binaries import expected_in
 from requorum.plans import authentication
+from requorum.plans.choices import Exclusions
 from requorum.plans.model import Plan, PlanHost, PlanMember
 from requorum.survey.evidence.model import Binaries, MemberEvidence, Survey, Unknown
 from requorum.verdict.checks import endings, refusals, versions
@@ -22,7 +23,7 @@ def new_plan(
     run: str,
     bin_dir: str,
     members: tuple[PlanMember, ...],
-    powered_off: tuple[str, ...],
+    exclusions: Exclusions,
 ) -> Plan:
     """Return a plan with the fields that all kinds of plan share. The caller sets the kind and adds the phases."""
     refusals.require_no_distribution(survey)
@@ -57,7 +58,7 @@ def new_plan(
         bump=0,
         least_revision=0,
         loss_at_most=0,
-        powered_off=powered_off,
+        powered_off=exclusions.powered_off,
         phases=(),
         warnings=(),
         dangers=tuple(f"{finding.subject}: {finding.text}" for finding in dangers),

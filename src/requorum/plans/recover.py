@@ -7,6 +7,7 @@ from requorum.base.messages.reasons import Reason, add_warnings, reasons_of, wit
 from requorum.base.shell.shellwords import operand
 from requorum.etcd.versions import parse
 from requorum.plans import authentication, gates, names, purposes, stored_backups
+from requorum.plans.choices import NO_EXCLUSIONS, Exclusions
 from requorum.plans.model import Plan, PlanMember
 from requorum.plans.outlines import REBUILD as REBUILD
 from requorum.plans.outlines import START as START
@@ -39,8 +40,7 @@ def make_plan(
     *,
     run: str,
     bin_dir: str,
-    powered_off: Sequence[str] = (),
-    without: Sequence[str] = (),
+    exclusions: Exclusions = NO_EXCLUSIONS,
     source_id: str = "",
     named: bool | None = None,
     holding_run_id: str = "",
@@ -49,7 +49,6 @@ def make_plan(
 
     - ``source_id``: the source to rebuild from, instead of following the verdict.
     - ``named``: whether the operator chose that source. Defaults to True if ``source_id`` is given.
-    - ``without``: members that the run must not touch. Their disks still count as evidence.
     - ``holding_run_id``: the ID of an earlier run whose unfinished rollback left the members fenced. Such members are
       always rebuilt, never started as is.
 
@@ -58,12 +57,12 @@ def make_plan(
     holding_run_id = holding_run_id or holding_run(member.deployment for member in survey.members)
     holding_run_id = holding_run_id if verdict.kind == model.START_AS_IS else ""
     if holding_run_id and not source_id:
-        gates.check_all(survey, replace(verdict, kind=model.REBUILD), powered_off, without=without)
-        source_id, named = gates.choose_source(survey, verdict, "", powered_off).id, False
-    gates.check_all(survey, verdict, powered_off, source_id, without)
+        gates.check_all(survey, replace(verdict, kind=model.REBUILD), exclusions)
+        source_id, named = gates.choose_source(survey, verdict, "", exclusions).id, False
+    gates.check_all(survey, verdict, exclusions, source_id)
     as_is = verdict.kind == model.START_AS_IS and not source_id
-    source = None if as_is else gates.choose_source(survey, verdict, source_id, powered_off)
-    plan = plan_from_source(survey, verdict, source, run=run, bin_dir=bin_dir, powered_off=powered_off, without=without)
+    source = None if as_is else gates.choose_source(survey, verdict, source_id, exclusions)
+    plan = plan_from_source(survey, verdict, source, run=run, bin_dir=bin_dir, exclusions=exclusions)
     if source and (bool(source_id) if named is None else named):
         warnings = (*gates.source_choice_warnings(verdict, source), *reasons_of(plan))
         plan = with_warnings(replace(plan, named=True), warnings)
@@ -85,23 +84,24 @@ def plan_from_source(
     *,
     run: str,
     bin_dir: str,
-    powered_off: Sequence[str],
-    without: Sequence[str],
+    exclusions: Exclusions,
 ) -> Plan:
     """Plan a rebuild from ``source``, or a start as is if it is None. The caller must have run the safety checks."""
     only_read = tuple(
         planned_member(member, "leave fenced", _exclusion_reason(member), survey, bin_dir, run)
         for member in survey.members
-        if member.name in without
+        if member.name in exclusions.without
     )
     unsurveyed = _unsurveyed_labels(survey, verdict)
-    survey = replace(survey, members=tuple(member for member in survey.members if member.name not in without))
+    survey = replace(
+        survey, members=tuple(member for member in survey.members if member.name not in exclusions.without)
+    )
     if source is None:
-        plan = _start_plan(survey, verdict, run, bin_dir, tuple(powered_off), unsurveyed)
+        plan = _start_plan(survey, verdict, run, bin_dir, exclusions, unsurveyed)
     else:
         gates.require_separate_data_dirs(survey)
-        plan = _rebuild_plan(survey, verdict, source, run, bin_dir, tuple(powered_off), unsurveyed)
-    exclusions = tuple(
+        plan = _rebuild_plan(survey, verdict, source, run, bin_dir, exclusions, unsurveyed)
+    warnings = tuple(
         Reason(
             code="member-excluded",
             subject=member.name,
@@ -111,7 +111,7 @@ def plan_from_source(
         for member in only_read
     )
     plan = replace(plan, only_read=only_read, without_python=_hosts_without_python(survey, (*plan.members, *only_read)))
-    return add_warnings(plan, *exclusions)
+    return add_warnings(plan, *warnings)
 
 
 def _unsurveyed_labels(survey: Survey, verdict: Verdict) -> dict[str, str]:
@@ -146,7 +146,7 @@ def _start_plan(
     verdict: Verdict,
     run: str,
     bin_dir: str,
-    powered_off: tuple[str, ...],
+    exclusions: Exclusions,
     unsurveyed: Mapping[str, str],
 ) -> Plan:
     assert verdict.start is not None
@@ -187,7 +187,7 @@ def _start_plan(
     unproven = verdict.basis.unproven if verdict.basis else ""
     warnings += unproven_warning(unproven)
     warnings += _divergence_warnings(verdict)
-    plan = new_plan(survey, verdict, run, bin_dir, members, powered_off)
+    plan = new_plan(survey, verdict, run, bin_dir, members, exclusions)
     plan = replace(
         plan,
         kind="start as is",
@@ -267,7 +267,7 @@ def _rebuild_plan(
     source: Source,
     run: str,
     bin_dir: str,
-    powered_off: tuple[str, ...],
+    exclusions: Exclusions,
     unsurveyed: Mapping[str, str],
 ) -> Plan:
     members = tuple(planned_member(member, "restore", "", survey, bin_dir, run) for member in survey.members)
@@ -310,7 +310,7 @@ def _rebuild_plan(
         text = f"the data that is set aside was written by etcd {newer}; install etcd {newer} again before a rollback"
         warnings.append(Reason(code="minor-downgrade", text=text))
     stays_drill = purposes.holds_drill(survey) and not source.from_snapshot
-    plan = new_plan(survey, verdict, run, bin_dir, members, powered_off)
+    plan = new_plan(survey, verdict, run, bin_dir, members, exclusions)
     plan = replace(
         plan,
         kind="rebuild",

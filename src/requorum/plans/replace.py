@@ -12,6 +12,7 @@ from requorum.base.messages.reasons import Reason, with_warnings
 from requorum.base.messages.suggestion import suggest
 from requorum.base.shell.shellwords import operand, quote
 from requorum.plans import gates, names, obstacles, rejoin
+from requorum.plans.choices import NO_EXCLUSIONS, Exclusions
 from requorum.plans.model import Plan, PlanMember
 from requorum.plans.outlines import (
     HAND_BACK,
@@ -45,7 +46,7 @@ def replace_plan(
     new_host: str = "",
     run: str,
     bin_dir: str,
-    powered_off: Sequence[str] = (),
+    exclusions: Exclusions = NO_EXCLUSIONS,
     inventory: rejoin.InventoryFile | None = None,
 ) -> Plan:
     """Return the plan to replace the member ``name``, on its current host or on ``new_host``.
@@ -55,7 +56,7 @@ def replace_plan(
     plan only removes the member.
     """
     resolver = names.from_survey(survey)
-    name = resolve_member(resolver, name, new_host=new_host, powered_off=powered_off)
+    name = resolve_member(resolver, name, may_be_gone=bool(new_host) or name in exclusions.powered_off)
     new_host = new_host and resolver.host(new_host, "--with")
     survey = _with_listed_names(survey, resolver)
     _refuse_disk_ahead(survey, verdict, name)
@@ -67,12 +68,12 @@ def replace_plan(
     kept = tuple(planned_member(member, "keep", "", survey, bin_dir, run) for member in live)
 
     host = rejoin.host_of(survey, name)
-    if not new_host and (steps := _steps_after_removal(survey, name, host, powered_off, inventory)):
+    if not new_host and (steps := _steps_after_removal(survey, name, host, exclusions, inventory)):
         old = old or rejoin.old_member(survey, host)
         if old is None:
             raise Refused(f"cannot replace {name}: it is not a member of the cluster", code="not-a-member", hint=steps)
         _require_quorum(survey, listed, old, name)
-        plan = new_plan(survey, verdict, run, bin_dir, kept, tuple(powered_off))
+        plan = new_plan(survey, verdict, run, bin_dir, kept, exclusions)
         hosts = tuple(other for other in plan.hosts if other.name != host)  # its API server cannot be ready
         plan = replace(plan, least_revision=_highest_revision(live), hosts=hosts)
         return _removal_plan(plan, old.name or name, old, listed, steps)
@@ -82,13 +83,13 @@ def replace_plan(
     _refuse_healthy_member(survey, listed, name)
     _require_quorum(survey, listed, old, name)
     _check_identity(listed, old, target, name)
-    _check_can_join(survey, listed, old, target, name, new_host, powered_off)
+    _check_can_join(survey, listed, old, target, name, new_host, exclusions)
     _check_can_start(survey, verdict, target, live)
 
     reason = down_reason(survey, name)
     successor = planned_member(target, "replace", reason, survey, bin_dir, run)
     plan = replace(
-        new_plan(survey, verdict, run, bin_dir, (*kept, successor), tuple(powered_off)),
+        new_plan(survey, verdict, run, bin_dir, (*kept, successor), exclusions),
         kind="replace member",
         summary=f"replace {name}: {reason}",
         replaces=old.id if old else 0,
@@ -99,19 +100,15 @@ def replace_plan(
     return with_phases(with_warnings(plan, warnings), REPLACE)
 
 
-def resolve_member(
-    resolver: names.NameResolver, name: str, *, new_host: str = "", powered_off: Sequence[str] = ()
-) -> str:
+def resolve_member(resolver: names.NameResolver, name: str, *, may_be_gone: bool) -> str:
     """Resolve the name of the member to replace.
 
-    An unknown name is accepted with ``--with`` or ``--powered-off``, because a removed member whose host is gone does
-    not appear in the survey.
+    A removed member whose host is gone does not appear in the survey. So an unknown name is accepted if the member
+    ``may_be_gone``, which the operator says with ``--with`` or ``--powered-off``.
     """
-    return (
-        name
-        if (new_host or name in powered_off) and not resolver.knows(name)
-        else resolver.member(name, "member replace")
-    )
+    if may_be_gone and not resolver.knows(name):
+        return name
+    return resolver.member(name, "member replace")
 
 
 def _with_listed_names(survey: Survey, resolver: names.NameResolver) -> Survey:
@@ -174,7 +171,7 @@ def _highest_revision(live: Sequence[MemberEvidence]) -> int:
 
 
 def _steps_after_removal(
-    survey: Survey, name: str, host: str, powered_off: Sequence[str], inventory: rejoin.InventoryFile | None
+    survey: Survey, name: str, host: str, exclusions: Exclusions, inventory: rejoin.InventoryFile | None
 ) -> Hint | None:
     """Return how the member's successor is added if this run can only remove the member, otherwise None.
 
@@ -191,7 +188,7 @@ def _steps_after_removal(
             )
         return Hint(f"to bring {host} back, ", facts.steps)
     answers = any(member.reachable and name in (member.name, member.host) for member in survey.members)
-    if not answers and (name in powered_off or host in powered_off):
+    if not answers and (name in exclusions.powered_off or host in exclusions.powered_off):
         return Hint("to add a host, ", rejoin.new_host_steps(survey, inventory))
     return None
 
@@ -447,7 +444,7 @@ def _check_can_join(
     target: MemberEvidence,
     name: str,
     new_host: str,
-    powered_off: Sequence[str],
+    exclusions: Exclusions,
 ) -> None:
     others = [peer for peer in listed if peer.learner and peer is not old]
     if others:
@@ -510,7 +507,7 @@ def _check_can_join(
         and current is not None
         and current.host != new_host
         and not current.reachable
-        and name not in powered_off
+        and name not in exclusions.powered_off
     ):
         raise Refused(
             f"{name}'s host {current.host} is unreachable and may still be running etcd",

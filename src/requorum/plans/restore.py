@@ -1,12 +1,13 @@
 """Plan a restore: a rebuild from one snapshot or revision, which may stop a serving cluster and always bumps."""
 
-from collections.abc import Iterator, Sequence
+from collections.abc import Iterator
 from dataclasses import replace
 
 from requorum.base.errors import NoSource, Refused, RequorumError, Unreachable
 from requorum.base.messages.long_lists import abridged
 from requorum.base.messages.reasons import Reason, add_warnings
 from requorum.plans import discarded, gates, key_files, outlines, purposes, recover
+from requorum.plans.choices import NO_EXCLUSIONS, Exclusions
 from requorum.plans.losses import suffix
 from requorum.plans.model import Plan, Restore
 from requorum.plans.route import Route, Users
@@ -110,8 +111,7 @@ def make_plan(
     *,
     run: str,
     bin_dir: str,
-    powered_off: Sequence[str] = (),
-    without: Sequence[str] = (),
+    exclusions: Exclusions = NO_EXCLUSIONS,
     earlier_revision: int = 0,
     bump: int = 0,
     served: int = 0,
@@ -135,7 +135,7 @@ def make_plan(
         warnings += check_cluster(survey, verdict, location, db, allowed=from_other_cluster)
         warnings += _warnings(survey, replace(snapshot, wal_dir="") if route else snapshot, db, lineage)
     for written in (db, *_dbs_beside_entries(survey, candidate)):
-        gates.check_restore(survey, verdict, written, powered_off, without)
+        gates.check_restore(survey, verdict, written, exclusions)
 
     source = to_source(candidate)
     if bump:  # the operator has agreed to it, and the data may be staged already
@@ -153,8 +153,7 @@ def make_plan(
         replace(source, loss=adjusted.loss),
         run=run,
         bin_dir=bin_dir,
-        powered_off=powered_off,
-        without=without,
+        exclusions=exclusions,
     )
     restore = Restore(
         snapshot=location,

@@ -19,7 +19,7 @@ from requorum.features.backups.archive import claims, upkeep
 from requorum.features.backups.commands.archive import run, source
 from requorum.features.rehearsal import cluster, scenarios
 from requorum.features.rehearsal.gateway import Gateway, b64
-from requorum.features.restore.restore import plan_restore
+from requorum.features.restore.restore import Request, plan_request
 from requorum.operations import hosts
 from requorum.operations.check import check
 from requorum.operations.health import backup_age
@@ -60,7 +60,7 @@ class Site(Archived):
     def restorable(self, snapshot="latest", **point):
         """Return the keys that a restore would bring back, and its plan."""
         with hosts.open_cluster(self.where) as access:
-            plan = plan_restore(access, snapshot, **point).plan
+            plan = plan_request(access, Request(snapshot=snapshot, **point)).plan
             return archiving.keys_in(self.build(access, plan.source)), plan
 
     def rounds(self, count):

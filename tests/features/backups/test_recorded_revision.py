@@ -121,7 +121,7 @@ def test_a_range_is_restored_after_an_earlier_bump(start, monkeypatch):
         record(site, (revision - 1, revision + 1))
         site.wipe()
         with hosts.open_cluster(site.where) as access:
-            plan = restore.plan_restore(access, "latest").plan
+            plan = restore.plan_request(access, restore.Request(snapshot="latest")).plan
             assert plan.least_revision == revision - 1 + plan.bump
             assert plan.start_over == "requorum restore latest"
             report = restore.restore(access, "latest", Operator(yes=True, confirm=plan.cluster))

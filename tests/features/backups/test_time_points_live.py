@@ -12,7 +12,7 @@ from requorum.features.objects.commands.opening import Inputs
 from requorum.features.objects.selection import Selector
 from requorum.features.rehearsal import cluster
 from requorum.features.rehearsal.gateway import b64
-from requorum.features.restore.restore import plan_restore
+from requorum.features.restore.restore import Request, plan_request
 from requorum.operations import hosts
 from tests.features.backups import test_archive
 from tests.features.backups.test_archive import iso
@@ -23,7 +23,7 @@ start = test_archive.start
 
 def plan_at(site, moment, *, key=True):
     with hosts.open_cluster(site.where if key else replace(site.where, identities=())) as access:
-        return plan_restore(access, "", at_time=moment).plan
+        return plan_request(access, Request(snapshot="", at_time=moment)).plan
 
 
 def stored_at(site, moment):

@@ -7,6 +7,7 @@ import pytest
 from requorum.base.errors import Refused
 from requorum.features.power.plans import shutdown
 from requorum.operations.health import check
+from requorum.plans.choices import NO_EXCLUSIONS
 from requorum.plans.replace import replace_plan
 from requorum.verdict.decide import decide
 from tests.helpers.evidence import alive, db, log, member, peers, sound, survey
@@ -21,7 +22,7 @@ def cluster(third):
 
 
 def objections(surveyed):
-    return [reason.key for reason in shutdown.find_risks(surveyed, decide(surveyed), ())]
+    return [reason.key for reason in shutdown.find_risks(surveyed, decide(surveyed), NO_EXCLUSIONS)]
 
 
 def plan_replacement(surveyed):

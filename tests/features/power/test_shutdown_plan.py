@@ -6,6 +6,7 @@ import pytest
 
 from requorum.base.errors import Refused
 from requorum.features.power.plans import shutdown
+from requorum.plans.choices import NO_EXCLUSIONS, Exclusions
 from requorum.plans.model import PlanHost, PowerSettings
 from requorum.plans.outage import services_stopped_by
 from requorum.plans.skip_host import skip_blocker, skip_hosts
@@ -42,7 +43,7 @@ CONTROL_PLANE = [
 
 def plan_for(surveyed, ran=(), **options):
     verdict = decide(surveyed)
-    risks = list(shutdown.find_risks(surveyed, verdict, ()))
+    risks = list(shutdown.find_risks(surveyed, verdict, NO_EXCLUSIONS))
     return shutdown.shutdown_plan(
         surveyed, verdict, PowerSettings(**options), risks, run="r1", bin_dir="/opt", stopped_units=ran
     )
@@ -95,10 +96,10 @@ def test_force_needs_a_member_that_can_be_stopped():
     assert caught.value.code == "shutdown-unsafe"
 
 
-@pytest.mark.parametrize(("off", "expected"), [((), ["m3"]), (["m3"], [])])
+@pytest.mark.parametrize(("off", "expected"), [((), ["m3"]), (("m3",), [])])
 def test_member_that_is_powered_off_need_not_be_stopped(off, expected):
     surveyed = cluster(*QUORUM)
-    reasons = shutdown.find_risks(surveyed, decide(surveyed), off)
+    reasons = shutdown.find_risks(surveyed, decide(surveyed), Exclusions(powered_off=off))
     assert [reason.subject for reason in reasons if reason.code == "member-not-stopped"] == expected
 
 

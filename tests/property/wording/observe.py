@@ -13,6 +13,7 @@ from requorum.base.errors import RequorumError
 from requorum.features.power.plans import shutdown
 from requorum.operations.health import check
 from requorum.plans import effective_plan, replace
+from requorum.plans.choices import NO_EXCLUSIONS, Exclusions
 from requorum.plans.guidance import next_step
 from requorum.plans.guidance.actions import Situation
 from requorum.plans.recover import make_plan
@@ -83,13 +84,14 @@ def _survey_decisions(survey, plans):
 
     return {
         "verdict": _decided(verdict),
-        "plan": planned(make_plan, powered_off=verdict.unsurveyed),
+        "plan": planned(make_plan, exclusions=Exclusions(powered_off=verdict.unsurveyed)),
         "plan from the worst source": [
-            planned(make_plan, powered_off=verdict.unsurveyed, source_id=source.id) for source in verdict.sources[-1:]
+            planned(make_plan, exclusions=Exclusions(powered_off=verdict.unsurveyed), source_id=source.id)
+            for source in verdict.sources[-1:]
         ],
         "replacement": [planned(replace.replace_plan, member.name) for member in survey.members[-1:]],
         "check": _decided(check.evaluate(survey, verdict, None, "")),
-        "shutdown risks": _decided(tuple(shutdown.find_risks(survey, verdict, ()))),
+        "shutdown risks": _decided(tuple(shutdown.find_risks(survey, verdict, NO_EXCLUSIONS))),
         "next action": type(next_step.next_action(Situation(survey=survey, verdict=verdict))).__name__,
     }
 

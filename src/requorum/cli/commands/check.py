@@ -14,6 +14,7 @@ from requorum.cli import completion, options
 
 if TYPE_CHECKING:
     from requorum.operations.hosts import HostSelection
+    from requorum.plans.choices import Choices
 
 EXIT_CODES = {"ok": errors.DONE, "warning": errors.DONE_WITH_WARNINGS, "critical": RequorumError.exit_code}
 NAGIOS_CODES = {"ok": 0, "warning": 1, "critical": 2}
@@ -45,10 +46,10 @@ PAGE_FORMATS = ("md", "html")
     help="Also write metrics to this file for the Prometheus node exporter, even if no host responds.",
 )
 @options.output(*PAGE_FORMATS)
+@options.as_choices
 def check(
     where: HostSelection,
-    powered_off: tuple[str, ...],
-    seen_revision: int,
+    choices: Choices,
     readiness: bool,
     nagios: bool,
     textfile: Path | None,
@@ -72,22 +73,20 @@ def check(
     from requorum.cli.terminal import console, current_call
     from requorum.operations import check as operation
     from requorum.operations import hosts
-    from requorum.plans.choices import Choices
     from requorum.plans.guidance import next_step
     from requorum.plans.guidance.actions import Answers
 
     if readiness or output in PAGE_FORMATS:
-        if nagios or textfile or seen_revision:
+        if nagios or textfile or choices.seen_revision:
             raise UsageError(
                 "--ready cannot be combined with --nagios, --textfile or --seen-revision",
                 hint="omit --ready; a regular check also reports the result of the last readiness check",
             )
-        return _check_readiness(where, powered_off, output)
+        return _check_readiness(where, choices, output)
     cluster = where.cluster
     try:
-        with hosts.open_cluster(where, powered_off) as access:
+        with hosts.open_cluster(where, choices.powered_off) as access:
             cluster = access.inventory.cluster
-            choices = Choices(powered_off=powered_off, seen_revision=seen_revision)
             result, now = operation.examine(access, Answers(choices=choices))
     except RequorumError as err:
         render_prometheus.write(textfile, cluster, None)
@@ -121,14 +120,14 @@ def _replace_pipes(text: str) -> str:
     return text.replace("|", "¦")
 
 
-def _check_readiness(where: HostSelection, powered_off: tuple[str, ...], output: str) -> int:
+def _check_readiness(where: HostSelection, choices: Choices, output: str) -> int:
     from requorum.cli.render import check as render_check
     from requorum.cli.render import common as render
     from requorum.cli.terminal import console as terminal_console
     from requorum.operations import hosts, ready
 
-    with hosts.open_cluster(where, powered_off) as access:
-        report = ready.check_ready(access, powered_off=powered_off)
+    with hosts.open_cluster(where, choices.powered_off) as access:
+        report = ready.check_ready(access, powered_off=choices.powered_off)
     if output in PAGE_FORMATS:
         from requorum.cli.render import readiness_page as render_readiness_page
 

@@ -14,6 +14,7 @@ from requorum.cli import options
 
 if TYPE_CHECKING:
     from requorum.operations.hosts import HostSelection
+    from requorum.plans.choices import Choices
     from requorum.reports.runs import FenceRow
 
 
@@ -37,9 +38,8 @@ if TYPE_CHECKING:
 @options.powered_off
 @cli_confirm.options
 @options.output()
-def fence(
-    where: HostSelection, lift: bool, run: str, powered_off: tuple[str, ...], yes: bool, confirm: str, output: str
-) -> int:
+@options.as_choices
+def fence(where: HostSelection, lift: bool, run: str, choices: Choices, yes: bool, confirm: str, output: str) -> int:
     """Stop etcd, kubelet and the Kubernetes control plane on the cluster's hosts, and keep them stopped across reboots.
 
     Use this command to prevent further damage, for example if a broken etcd keeps restarting or an API server writes to
@@ -55,13 +55,13 @@ def fence(
 
     if run and not lift:
         raise UsageError("--run requires --lift")
-    with hosts.open_cluster(where, powered_off) as access:
+    with hosts.open_cluster(where, choices.powered_off) as access:
         if lift:
-            report = operation.lift(
-                access, powered_off=powered_off, run=run, options=options.selection_args(where, powered_off)
-            )
+            report = operation.lift_fences(access, choices, run=run, options=options.selection_args(where, choices))
         else:
-            report = operation.fence(access, cli_confirm.make_operator(yes, confirm, output), powered_off=powered_off)
+            report = operation.fence(
+                access, cli_confirm.make_operator(yes, confirm, output), powered_off=choices.powered_off
+            )
     if options.is_machine_readable(output):
         render.print_data(report, output)
     else:

@@ -14,6 +14,7 @@ from requorum.cli.terminal import current_call
 
 if TYPE_CHECKING:
     from requorum.operations.hosts import HostSelection
+    from requorum.plans.choices import Choices
 
 
 @click.group()
@@ -37,11 +38,12 @@ def member() -> None:
 @click.option("--dry-run", is_flag=True, help="Print the plan, including all its commands, but do not change anything.")
 @cli_confirm.options
 @options.output("name")
+@options.as_choices
 def replace_member(
     name: str,
     where: HostSelection,
     on: str,
-    powered_off: tuple[str, ...],
+    choices: Choices,
     dry_run: bool,
     yes: bool,
     confirm: str,
@@ -68,12 +70,12 @@ def replace_member(
     from requorum.operations import replace as operation
 
     operator = cli_confirm.make_operator(yes, confirm, output)
-    with hosts.open_cluster(where, powered_off) as access:
+    with hosts.open_cluster(where, choices.powered_off) as access:
         if not dry_run:
             return render_recovery.report_recovery(
-                operation.replace(access, name, operator, on=on, powered_off=powered_off), output
+                operation.replace(access, name, operator, on=on, powered_off=choices.powered_off), output
             )
-        planned = operation.plan_replacement(access, name, on=on, powered_off=powered_off)
+        planned = operation.preview(access, name, choices, on=on)
     if options.is_machine_readable(output):
         render.print_plan_data(planned.plan, output, suggest(*current_call.again(without=["--dry-run"])))
     else:

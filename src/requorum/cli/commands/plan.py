@@ -12,6 +12,7 @@ from requorum.cli import completion, options, repair_options
 
 if TYPE_CHECKING:
     from requorum.operations.hosts import HostSelection
+    from requorum.plans.choices import Choices
 
 
 @click.command()
@@ -33,17 +34,10 @@ if TYPE_CHECKING:
     help="Also save the plan to this file, for `requorum recover --plan FILE`. The file must not exist yet.",
 )
 @options.output()
+@options.as_choices
 def plan(
     where: HostSelection,
-    snapshots: tuple[str, ...],
-    source: str,
-    powered_off: tuple[str, ...],
-    without: tuple[str, ...],
-    seen_revision: int,
-    drop_leased_keys: bool,
-    renew_certificates: bool,
-    change_address: tuple[str, ...],
-    repair_files: bool,
+    choices: Choices,
     save: Path | None,
     output: str,
 ) -> None:
@@ -58,38 +52,15 @@ def plan(
     from requorum.cli.terminal import console
     from requorum.operations import hosts
     from requorum.operations import plan as operation
-    from requorum.plans.choices import Choices
 
     if save is not None:
         output_files.require_new_file(save)  # fail early, because the survey can take minutes
-    with hosts.open_cluster(where, powered_off) as access:
-        planned = operation.plan_recovery(
-            access,
-            snapshots=snapshots,
-            source=source,
-            powered_off=powered_off,
-            without=without,
-            seen_revision=seen_revision,
-            drop_leased_keys=drop_leased_keys,
-            renew_certificates=renew_certificates,
-            change_address=change_address,
-            repair_files=repair_files,
-        )
+    with hosts.open_cluster(where, choices.powered_off) as access:
+        planned = operation.plan_as_chosen(access, choices)
         planned = planned if options.is_machine_readable(output) else operation.with_kept(access, planned)
     completion.save(planned.survey, planned.verdict)
     if save is not None:
         operation.save(planned.plan, save)
-    choices = Choices(
-        source=source,
-        powered_off=powered_off,
-        without=without,
-        snapshots=snapshots,
-        seen_revision=seen_revision,
-        drop_leased_keys=drop_leased_keys,
-        renew_certificates=renew_certificates,
-        change_address=change_address,
-        repair_files=repair_files,
-    )
     args = ("--plan", str(save)) if save else choices.args
     lossless = planned.plan.loss_at_most == 0 and not planned.plan.unproven
     step = suggest("recover", *args, purpose="perform this recovery", lossless=lossless)

@@ -19,10 +19,10 @@ from requorum.base.errors import UsageError
 from requorum.base.user_input import times_and_names
 from requorum.cli import confirm as cli_confirm
 from requorum.cli import options
-from requorum.plans.choices import Choices
 
 if TYPE_CHECKING:
     from requorum.operations.hosts import HostSelection
+    from requorum.plans.choices import Choices
 
 _kubeconfig = click.option(
     "--kubeconfig",
@@ -97,9 +97,10 @@ _take_over = click.option(
 @_take_over
 @cli_confirm.options
 @options.output("name")
+@options.as_choices
 def shutdown(
     where: HostSelection,
-    powered_off: tuple[str, ...],
+    choices: Choices,
     back_by: datetime.date | None,
     drain: bool,
     drain_timeout: float,
@@ -161,7 +162,13 @@ def shutdown(
             signal.signal(signal.SIGTERM, lambda *_: None)  # child processes would inherit SIG_IGN
         try:
             reports = operation.shut_down(
-                where, operator, settings, back_by=day, powered_off=powered_off, within=limit, take_over=take_over
+                where,
+                operator,
+                settings,
+                back_by=day,
+                powered_off=choices.powered_off,
+                within=limit,
+                take_over=take_over,
             )
             code = render_power.report_shutdown(reports, output, options.selection_args(where))
         except errors.RequorumError as err:
@@ -171,9 +178,9 @@ def shutdown(
             if code and within is not None:
                 _schedule_exit(code)
         return code
-    with hosts.open_clusters(where, powered_off) as clusters:
-        plans = operation.plan_shutdown(
-            where, clusters, settings, back_by=day, powered_off=powered_off, within=limit, take_over=take_over
+    with hosts.open_clusters(where, choices.powered_off) as clusters:
+        plans = operation.plan_clusters(
+            where, clusters, settings, choices, back_by=day, within=limit, take_over=take_over
         )
     for _, planned in plans:
         if options.is_machine_readable(output):
@@ -210,9 +217,10 @@ def shutdown(
 @_take_over
 @cli_confirm.options
 @options.output("name")
+@options.as_choices
 def startup(
     where: HostSelection,
-    powered_off: tuple[str, ...],
+    choices: Choices,
     wake: str,
     ready_timeout: float,
     kubeconfig: str | None,
@@ -234,9 +242,9 @@ def startup(
     from requorum.operations import hosts
 
     with contextlib.ExitStack() as stack:
-        clusters = [] if wake or where.wait else stack.enter_context(hosts.open_clusters(where, powered_off))
+        clusters = [] if wake or where.wait else stack.enter_context(hosts.open_clusters(where, choices.powered_off))
         for access in clusters[:1]:
-            access.connections.start_logins(exclude=powered_off)  # connect while the remaining modules load
+            access.connections.start_logins(exclude=choices.powered_off)  # connect while the remaining modules load
         from requorum.cli.render import power as render_power
         from requorum.features.power.commands import startup as operation
         from requorum.plans.model import PowerSettings
@@ -245,12 +253,18 @@ def startup(
         operator = cli_confirm.make_operator(yes, confirm, output)
         try:
             reports = operation.start_up(
-                where, operator, settings, wake=wake, powered_off=powered_off, take_over=take_over, opened=clusters
+                where,
+                operator,
+                settings,
+                wake=wake,
+                powered_off=choices.powered_off,
+                take_over=take_over,
+                opened=clusters,
             )
             return max([render_power.report_startup(report, output) for report in reports])
         except operation.NotStarted as err:
             host_args = options.selection_args(replace(where, cluster=err.called))
-            render_power.print_refused_startup(err.judged, output, host_args, Choices(powered_off=powered_off))
+            render_power.print_refused_startup(err.judged, output, host_args, choices)
             raise
 
 

@@ -14,6 +14,7 @@ from requorum.cli import options, repair_options
 
 if TYPE_CHECKING:
     from requorum.operations.hosts import ClusterAccess, HostSelection
+    from requorum.plans.choices import Choices
 
 
 @click.command()
@@ -39,18 +40,11 @@ if TYPE_CHECKING:
 @options.explain
 @cli_confirm.options
 @options.output("name")
+@options.as_choices
 def recover(
     where: HostSelection,
-    snapshots: tuple[str, ...],
+    choices: Choices,
     plan_path: Path | None,
-    source: str,
-    powered_off: tuple[str, ...],
-    without: tuple[str, ...],
-    seen_revision: int,
-    drop_leased_keys: bool,
-    renew_certificates: bool,
-    change_address: tuple[str, ...],
-    repair_files: bool,
     explain: bool,
     yes: bool,
     confirm: str,
@@ -74,28 +68,29 @@ def recover(
     """
     from requorum.operations import hosts
 
-    if plan_path is not None and (snapshots or source or powered_off or without or seen_revision):
+    for_one_cluster = choices.snapshots or choices.source or choices.seen_revision
+    if plan_path is not None and (for_one_cluster or choices.powered_off or choices.without):
         raise UsageError(
             "--plan cannot be combined with --snapshot, --source, --powered-off, --without or --seen-revision"
         )
-    if plan_path is not None and drop_leased_keys:
+    if plan_path is not None and choices.drop_leased_keys:
         raise UsageError(
             "--plan cannot be combined with --drop-leased-keys, because the plan records that choice",
             hint="run `requorum plan --drop-leased-keys --save FILE` to make a new plan",
         )
-    if where.cluster == hosts.ALL and (snapshots or source or seen_revision):
+    if where.cluster == hosts.ALL and for_one_cluster:
         raise UsageError(
             "--cluster all cannot be combined with --source, --snapshot or --seen-revision, which apply to a "
             "single cluster"
         )
-    if (renew_certificates or change_address or repair_files) and (plan_path is not None or where.cluster == hosts.ALL):
+    if choices.has_repairs and (plan_path is not None or where.cluster == hosts.ALL):
         raise UsageError(
             "--renew-certificates, --change-address and --repair-files cannot be combined with --plan or --cluster all"
         )
     with contextlib.ExitStack() as stack:
-        clusters = [] if plan_path else stack.enter_context(hosts.open_clusters(where, powered_off))
+        clusters = [] if plan_path else stack.enter_context(hosts.open_clusters(where, choices.powered_off))
         for access in clusters[:1]:
-            access.connections.start_logins(exclude=powered_off)  # connect while the remaining modules load
+            access.connections.start_logins(exclude=choices.powered_off)  # connect while the remaining modules load
         from requorum.cli.render import recovery as render_run
         from requorum.cli.terminal import console as terminal_console
         from requorum.cli.terminal import shown
@@ -106,31 +101,12 @@ def recover(
         if plan_path is not None:
             return render_run.report_recovery(operation.recover_saved(plan.load(plan_path), where, operator), output)
         if where.cluster == hosts.ALL:
-            reports = multi_cluster.recover_all(
-                clusters,
-                operator,
-                powered_off=powered_off,
-                without=without,
-                tell=where.tell,
-                drop_leased_keys=drop_leased_keys,
-            )
+            reports = multi_cluster.recover_clusters(clusters, operator, choices, where.tell)
             code = max([render_run.report_recovery(recovery, output) for recovery in reports])
             _suggest_backups(clusters[0], output)
             return code
         (access,) = clusters
-        recovery = operation.recover(
-            access,
-            operator,
-            snapshots=snapshots,
-            source=source,
-            powered_off=powered_off,
-            without=without,
-            seen_revision=seen_revision,
-            drop_leased_keys=drop_leased_keys,
-            renew_certificates=renew_certificates,
-            change_address=change_address,
-            repair_files=repair_files,
-        )
+        recovery = operation.recover_as_chosen(access, operator, choices)
         code = render_run.report_recovery(recovery, output)
         for fenced in recovery.left_fenced if not (yes or shown.is_guided()) else ():  # the guide makes its own offer
             # The reason can be long, and an earlier warning has given it.

@@ -15,6 +15,7 @@ from requorum.cli.terminal import current_call
 
 if TYPE_CHECKING:
     from requorum.operations.hosts import HostSelection
+    from requorum.plans.choices import Choices
     from requorum.plans.model import Plan, Purpose
 
 
@@ -73,6 +74,7 @@ if TYPE_CHECKING:
 @options.explain
 @cli_confirm.options
 @options.output("name")
+@options.as_choices
 def restore(
     snapshot: str | None,
     at: float | None,
@@ -83,10 +85,7 @@ def restore(
     from_other_cluster: bool,
     replace_keys: bool,
     where: HostSelection,
-    powered_off: tuple[str, ...],
-    without: tuple[str, ...],
-    seen_revision: int,
-    drop_leased_keys: bool,
+    choices: Choices,
     dry_run: bool,
     explain: bool,
     yes: bool,
@@ -136,41 +135,22 @@ def restore(
         )
     purpose: Purpose = "move" if move else "drill" if drill else ""
     revision, time = (at, None) if isinstance(at, int) else (None, at)
-    with hosts.open_cluster(where, powered_off) as access:
+    request = operation.Request(
+        snapshot=snapshot,
+        choices=choices,
+        at=revision,
+        at_time=time,
+        from_other_cluster=from_other_cluster,
+        replace_keys=replace_keys,
+        timeline=timeline,
+        purpose=purpose,
+        with_controllers=with_controllers,
+    )
+    with hosts.open_cluster(where, choices.powered_off) as access:
         if not dry_run:
             operator = cli_confirm.make_operator(yes, confirm, output, explain=explain)
-            report = operation.restore(
-                access,
-                snapshot,
-                operator,
-                powered_off=powered_off,
-                without=without,
-                seen_revision=seen_revision,
-                drop_leased_keys=drop_leased_keys,
-                at=revision,
-                at_time=time,
-                from_other_cluster=from_other_cluster,
-                replace_keys=replace_keys,
-                timeline=timeline,
-                purpose=purpose,
-                with_controllers=with_controllers,
-            )
-            return render_recovery.report_recovery(report, output)
-        planned = operation.plan_restore(
-            access,
-            snapshot,
-            powered_off=powered_off,
-            without=without,
-            seen_revision=seen_revision,
-            drop_leased_keys=drop_leased_keys,
-            at=revision,
-            at_time=time,
-            from_other_cluster=from_other_cluster,
-            replace_keys=replace_keys,
-            timeline=timeline,
-            purpose=purpose,
-            with_controllers=with_controllers,
-        )
+            return render_recovery.report_recovery(operation.run_request(access, request, operator), output)
+        planned = operation.plan_request(access, request)
     if options.is_machine_readable(output):
         again = current_call.again(*_fixed_point(planned.plan, at), without=("--dry-run", "--at"))
         render.print_plan_data(planned.plan, output, suggest(*again))

@@ -14,6 +14,7 @@ from requorum.cli import options
 
 if TYPE_CHECKING:
     from requorum.operations.hosts import HostSelection
+    from requorum.plans.choices import Choices
 
 
 @click.command()
@@ -49,17 +50,17 @@ if TYPE_CHECKING:
 )
 @options.powered_off
 @options.output()
+@options.as_choices
 def rollback(
     run: str,
     where: HostSelection,
-    without: tuple[str, ...],
+    choices: Choices,
     yes: bool,
     confirm: str,
     discard_writes: int,
     take_over: bool,
     dry_run: bool,
     undo: bool,
-    powered_off: tuple[str, ...],
     output: str,
 ) -> int:
     """Restore the data and configuration from before RUN.
@@ -74,12 +75,12 @@ def rollback(
     Runs must be rolled back newest first. A member replacement cannot be rolled back once the new member is a voter.
     The --powered-off option applies only with --undo.
     """
-    if undo and (dry_run or without or discard_writes or take_over):
+    if undo and (dry_run or choices.without or discard_writes or take_over):
         raise errors.UsageError(
             "--undo cannot be combined with --dry-run, --without, --discard-writes or --take-over",
             hint="if you are sure that a host is off, pass `--powered-off HOST`",
         )
-    if powered_off and not undo:
+    if choices.powered_off and not undo:
         raise errors.UsageError("--powered-off requires --undo", hint="use `--without HOST` to skip a host")
     from requorum.cli.render import common as render
     from requorum.cli.render import power as render_power
@@ -90,16 +91,16 @@ def rollback(
     from requorum.features.power.commands import startup
     from requorum.operations import rollback as operation
     from requorum.operations.support.run_hosts import has_inventory
-    from requorum.operations.undo import undo_rollback
+    from requorum.operations.undo import recover_set_aside
 
     operator, host_args = cli_confirm.make_operator(yes, confirm, output), options.selection_args(where)
     if undo:
         return render_recovery.report_recovery(
-            undo_rollback(run, where, operator, powered_off=powered_off, again=host_args), output
+            recover_set_aside(run, where, operator, choices, again=host_args), output
         )
     if dry_run:
         limit = discard_writes if yes else None
-        preview = operation.dry_run(run, where, discard_writes=limit, take_over=take_over, without=without)
+        preview = operation.dry_run(run, where, discard_writes=limit, take_over=take_over, without=choices.without)
         if options.is_machine_readable(output):
             render.print_data(preview, output)
         else:
@@ -109,10 +110,10 @@ def rollback(
         return errors.DONE
     if run.endswith(SHUTDOWN):
         return render_power.report_startup(
-            startup.start_up_after(run, where, operator, take_over=take_over, without=without), output
+            startup.start_up_after(run, where, operator, take_over=take_over, without=choices.without), output
         )
     report = operation.roll_back(
-        run, where, operator, discard_writes=discard_writes, take_over=take_over, without=without
+        run, where, operator, discard_writes=discard_writes, take_over=take_over, without=choices.without
     )
     if report.bring_back and host_args:
         report = replace(report, bring_back=f"{report.bring_back} {shellwords.join(host_args)}")

@@ -12,13 +12,15 @@ from requorum.cli import options
 
 if TYPE_CHECKING:
     from requorum.operations.hosts import HostSelection
+    from requorum.plans.choices import Choices
 
 
 @click.command()
 @options.cluster_selection
 @options.powered_off
 @options.output("name")
-def status(where: HostSelection, powered_off: tuple[str, ...], output: str) -> int:
+@options.as_choices
+def status(where: HostSelection, choices: Choices, output: str) -> int:
     """List everything that requorum has left on the hosts, with the command that clears each item.
 
     The list covers unfinished runs, fences, locks, pending or failed hooks, set-aside data, snapshots, run files, and
@@ -38,9 +40,11 @@ def status(where: HostSelection, powered_off: tuple[str, ...], output: str) -> i
     incomplete = False
     clusters = hosts.select_clusters(where)
     for selection in clusters:
-        with hosts.open_cluster(selection, powered_off) as access:
+        with hosts.open_cluster(selection, choices.powered_off) as access:
             for_hints = selection if access.inventory.main or len(clusters) == 1 else replace(selection, cluster="")
-            report = operation.status(access, powered_off=powered_off, options=options.selection_args(for_hints))
+            report = operation.status(
+                access, powered_off=choices.powered_off, options=options.selection_args(for_hints)
+            )
         incomplete = incomplete or bool(report.unreachable)
         if options.is_machine_readable(output):
             steps = CallOptions(()).complete(step for item in report.items if (step := item.suggestion))

@@ -14,6 +14,7 @@ from requorum.cli import completion, options
 
 if TYPE_CHECKING:
     from requorum.operations.hosts import HostSelection
+    from requorum.plans.choices import Choices
     from requorum.reports.status import Item
 
 _ON_THEIR_HOSTS = suggest(
@@ -41,12 +42,11 @@ _ON_THEIR_HOSTS = suggest(
 @options.verify
 @options.explain
 @options.output("name")
+@options.as_choices
 def survey(
     dirs: tuple[Path, ...],
     where: HostSelection,
-    snapshots: tuple[str, ...],
-    powered_off: tuple[str, ...],
-    seen_revision: int,
+    choices: Choices,
     wal_dirs: tuple[Path, ...],
     saved: Path | None,
     verify: bool,
@@ -66,8 +66,8 @@ def survey(
     from requorum.operations import hosts
     from requorum.operations import survey as operation
     from requorum.operations.support import inputs, unused_snapshots
-    from requorum.plans.choices import Choices
 
+    snapshots, seen_revision = choices.snapshots, choices.seen_revision
     obstacle, steps = "", list[Suggestion]()
     unfinished: list[Item] = []
     source_options = options.source_args(snapshots=snapshots, seen_revision=seen_revision)
@@ -106,15 +106,15 @@ def survey(
         from requorum.plans.guidance.actions import Answers
 
         snapshots, wal_dirs = (*snapshots, *map(str, wal_dirs)), ()  # each member's configuration names its own WAL
-        choices = Choices(powered_off=powered_off, snapshots=snapshots, seen_revision=seen_revision)
-        with hosts.open_cluster(where, powered_off) as access:
+        choices = replace(choices, snapshots=snapshots)
+        with hosts.open_cluster(where, choices.powered_off) as access:
             report = operation.assess_hosts(access, choices, in_full=verify)
             blockers = Blockers(access, report, options.selection_args(where))
             unfinished = [item for item in blockers.items() if item.kind == "unfinished-run"]
             now = blockers.situation(Answers(choices=choices))
         completion.save(report.survey, report.verdict)
         step = next_step.next_action(now).command
-        obstacle = "" if unfinished else plan.recovery_obstacle(access, report, powered_off)
+        obstacle = "" if unfinished else plan.find_obstacle(access, report, choices)
         steps.append(step.blocked() if obstacle else step)
     report = replace(report, next=current_call.complete(steps))
     if options.is_machine_readable(output):

@@ -68,9 +68,7 @@ def survey(where: HostSelection, answers: Answers) -> Look:
     """Read every disk and backup in full. Raises Refused if a chosen repair cannot be made."""
     choices = answers.choices
     with hosts.open_cluster(where, choices.powered_off) as cluster:
-        judged, _ = plan.survey_for_plan(
-            cluster, choices.snapshots, choices.powered_off, choices.without, 0, choices.source, salvage=True
-        )
+        judged, _ = plan.survey_as_chosen(cluster, choices, salvage=True)
         repaired, _ = plan.with_repairs(cluster, judged, choices)
         problem = access.check_on_disk(judged.survey, cluster.connections)
         if problem is None and (source := judged.verdict.source) and source.from_snapshot:
@@ -144,7 +142,8 @@ def refusal_of(run: Run, where: HostSelection, look: Look) -> RequorumError | No
             elif run.args[0] == "fence":  # the recovery would be refused only after the outage has begun
                 plan.require_powered_off(cluster, look.judged.survey, look.now.powered_off)
             elif run.args[:2] == ("member", "replace"):
-                replacement.plan_replacement(cluster, _operand(run), powered_off=_values(run, "--powered-off"))
+                proposed = Choices(powered_off=tuple(_values(run, "--powered-off")))
+                replacement.preview(cluster, _operand(run), proposed)
             elif run.args[:2] == ("member", "join"):
                 join.join(cluster, _operand(run), Operator(), dry_run=True)
             elif run.args[0] == "regenerate":
@@ -159,16 +158,6 @@ def _operand(run: Run) -> str:
 
 
 def _try_recovery(cluster: ClusterAccess, look: Look, choices: Choices) -> None:
-    planned = plan.plan_from_verdict(
-        cluster,
-        look.judged,
-        powered_off=choices.powered_off,
-        without=choices.without,
-        source=choices.source,
-        renew_certificates=choices.renew_certificates,
-        change_address=choices.change_address,
-        repair_files=choices.repair_files,
-        snapshots=choices.snapshots,
-    )
+    planned = plan.plan_from_survey(cluster, look.judged, choices)
     access.check_for_recovery(planned.plan, look.judged.survey, cluster.connections)
     precheck.check(planned.plan, cluster.connections, cluster.programs)

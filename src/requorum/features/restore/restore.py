@@ -30,6 +30,7 @@ from requorum.operations.operator import Operator
 from requorum.operations.support import kept
 from requorum.plans import key_files, leased_keys, purposes
 from requorum.plans import restore as procedure
+from requorum.plans.choices import NO_CHOICES, Choices, Exclusions
 from requorum.plans.model import Plan, Purpose
 from requorum.plans.route import Route
 from requorum.reports.plan import PlanReport
@@ -50,26 +51,24 @@ from requorum.survey.snapshots.places import on_this_machine
 from requorum.verdict.checks import refusals
 from requorum.verdict.recovery import stores
 
-__all__ = ["plan_restore", "restore"]
+__all__ = ["restore"]
 
 _CHECKSUM_SUFFIXES = (".sha256", ".md5")
 
 
-@dataclass(frozen=True, slots=True)
-class _Request:
-    """What the operator asked for. ``snapshot`` is never a backup that requorum chose."""
+@dataclass(frozen=True, slots=True, kw_only=True)
+class Request:
+    """What the operator asked for; see :func:`restore`. ``snapshot`` is never a backup that requorum chose."""
 
     snapshot: str
-    powered_off: Sequence[str]
-    without: Sequence[str]
-    seen_revision: int
-    from_other_cluster: bool
-    replace_keys: bool
-    drop_leased_keys: bool
-    at_time: float | None
-    timeline: str
-    purpose: Purpose
-    with_controllers: bool
+    choices: Choices = NO_CHOICES
+    at: int | None = None
+    at_time: float | None = None
+    from_other_cluster: bool = False
+    replace_keys: bool = False
+    timeline: str = ""
+    purpose: Purpose = ""
+    with_controllers: bool = False
 
 
 def restore(
@@ -91,30 +90,55 @@ def restore(
 ) -> Recovery:
     """Replace the cluster's data with exactly that of ``snapshot`` or revision ``at``, and run the after-recovery hooks.
 
-    Nothing is stopped until the operator has confirmed. See :func:`plan_restore` for the arguments and the planning
-    errors. Raises Refused if the operator declines, and Locked if another run holds a lock. Raises StoppedMidway if a
-    step fails after a change; the run can then be resumed or rolled back.
+    - ``snapshot``: a file or data dir, here or as ``HOST:PATH``, or a stored backup as ``[NAME/]latest`` or ``[NAME/]ID``.
+      ``latest`` includes the WAL archive after it.
+    - ``powered_off``: hosts or members that are known to be powered off
+    - ``without``: stopped members to leave unchanged
+    - ``seen_revision``: a revision that the cluster is known to have served, or 0; the bump exceeds it
+    - ``at``: the revision to go back to; ``snapshot`` may then be empty, to search the members and the backups
+    - ``at_time``: a Unix time to go back to instead; shipments, backups and Kubernetes' timestamps date it
+    - ``from_other_cluster``: let another cluster's snapshot replace data on these hosts; a stored backup's full
+      ``NAME/ID`` does too
+    - ``replace_keys``: also replace the hosts' CAs and keys where they differ from the stored backup's, or else
+      from the newest backup's
+    - ``drop_leased_keys``: delete the leased keys that may go back to a former holder, before clients can connect
+    - ``timeline``: the timeline that ``latest`` is taken from, or a unique prefix of its name
+    - ``purpose``: "move" if these hosts replace the cluster that the data is from, or "drill" for a test
+    - ``with_controllers``: start Kubernetes' controllers in a drill too
+
+    Nothing is stopped until the operator has confirmed. See :func:`plan_request` for the planning errors. Raises
+    Refused if the operator declines, and Locked if another run holds a lock. Raises StoppedMidway if a step fails after
+    a change; the run can then be resumed or rolled back.
     """
-    began = time.monotonic()
-    planned = plan_restore(
-        world,
-        snapshot,
-        powered_off=powered_off,
-        without=without,
+    choices = Choices(
+        powered_off=tuple(powered_off),
+        without=tuple(without),
         seen_revision=seen_revision,
+        drop_leased_keys=drop_leased_keys,
+    )
+    request = Request(
+        snapshot=snapshot,
+        choices=choices,
         at=at,
+        at_time=at_time,
         from_other_cluster=from_other_cluster,
         replace_keys=replace_keys,
-        at_time=at_time,
-        drop_leased_keys=drop_leased_keys,
         timeline=timeline,
         purpose=purpose,
         with_controllers=with_controllers,
     )
+    return run_request(world, request, operator)
+
+
+def run_request(world: ClusterAccess, request: Request, operator: Operator) -> Recovery:
+    """Run :func:`restore` with its options as one value."""
+    began = time.monotonic()
+    planned = plan_request(world, request)
     planned = other_hosts.ask_for_purpose(world, planned, operator)
     if operator.yes:
+        at, at_time = request.at, request.at_time
         point = str(at or "") if at_time is None else datetime.fromtimestamp(at_time, UTC).isoformat()
-        restore_backup.require_latest_known(snapshot, planned, point)
+        restore_backup.require_latest_known(request.snapshot, planned, point)
     if operator.yes or not operator.attended:  # no prompt will say this
         for line in (*procedure.statement(planned.plan).split("\n"), *leased_keys.prompt_lines(planned.plan)):
             world.where.tell(line)
@@ -132,77 +156,43 @@ def restore(
     return report
 
 
-def plan_restore(
-    world: ClusterAccess,
-    snapshot: str,
-    *,
-    powered_off: Sequence[str] = (),
-    without: Sequence[str] = (),
-    seen_revision: int = 0,
-    at: int | None = None,
-    from_other_cluster: bool = False,
-    replace_keys: bool = False,
-    at_time: float | None = None,
-    drop_leased_keys: bool = False,
-    timeline: str = "",
-    purpose: Purpose = "",
-    with_controllers: bool = False,
-) -> PlanReport:
+def plan_request(world: ClusterAccess, request: Request) -> PlanReport:
     """Verify a snapshot, survey the cluster, and return the plan of a restore, without changing anything.
-
-    - ``snapshot``: a file or data dir, here or as ``HOST:PATH``, or a stored backup as ``[NAME/]latest`` or ``[NAME/]ID``.
-      ``latest`` includes the WAL archive after it.
-    - ``powered_off``: hosts or members that are known to be powered off
-    - ``without``: stopped members to leave unchanged
-    - ``seen_revision``: a revision that the cluster is known to have served, or 0; the bump exceeds it
-    - ``at``: the revision to go back to; ``snapshot`` may then be empty, to search the members and the backups
-    - ``at_time``: a Unix time to go back to instead; shipments, backups and Kubernetes' timestamps date it
-    - ``from_other_cluster``: let another cluster's snapshot replace data on these hosts; a stored backup's full
-      ``NAME/ID`` does too
-    - ``replace_keys``: also replace the hosts' CAs and keys where they differ from the stored backup's, or else
-      from the newest backup's
-    - ``drop_leased_keys``: delete the leased keys that may go back to a former holder, before clients can connect
-    - ``timeline``: the timeline that ``latest`` is taken from, or a unique prefix of its name
-    - ``purpose``: "move" if these hosts replace the cluster that the data is from, or "drill" for a test
-    - ``with_controllers``: start Kubernetes' controllers in a drill too
 
     Raises UsageError if ``snapshot`` names several files, NoSource if it is damaged, and Refused if a safety check
     fails or ``at`` is out of reach.
     """
+    snapshot, at_time = request.snapshot, request.at_time
     from_latest = snapshot.rpartition("/")[2] == LATEST or (not snapshot and at_time is not None)
-    if timeline and not from_latest:
+    if request.timeline and not from_latest:
         hint = "name `latest` as the snapshot, or omit --timeline"
         raise UsageError("--timeline applies only to `latest`", changed=procedure.UNCHANGED, hint=hint)
-    if with_controllers and purpose != "drill":
+    if request.with_controllers and request.purpose != "drill":
         raise UsageError("--with-controllers applies only to --drill", changed=procedure.UNCHANGED)
-    request = _Request(
-        *(snapshot, powered_off, without, seen_revision, from_other_cluster, replace_keys, drop_leased_keys, at_time),
-        *(timeline, purpose, with_controllers),
-    )
     if at_time is not None:
         return _plan_at_time(world, request, at_time)
-    return _plan(world, request, snapshot, None, at)
+    return _plan(world, request, snapshot, None, request.at)
 
 
 def _plan(
-    world: ClusterAccess, request: _Request, snapshot: str, dated: restore_backup.Choice | None, at: int | None
+    world: ClusterAccess, request: Request, snapshot: str, dated: restore_backup.Choice | None, at: int | None
 ) -> PlanReport:
     """Plan the restore of ``snapshot``, or of the stored data that a time ``dated``, cut at any revision ``at``."""
     if at is not None and at < FIRST_WRITE:
         raise UsageError(f"invalid revision {at}; a cluster's first write has revision {FIRST_WRITE}")
-    powered_off, replace_keys = request.powered_off, request.replace_keys
+    replace_keys = request.replace_keys
     places = _snapshot_places(world)
     world = _with_snapshots(world)  # a restore surveys no snapshot but its own
-    stored = dated or restore_backup.choose(world, snapshot, powered_off, request.timeline, request.purpose)
+    stored = dated or restore_backup.choose_backup(world, snapshot, request.choices, request.timeline, request.purpose)
     location = _locate(world, snapshot, stored, at)
     if stored:
         world = _with_snapshots(world, location)
 
-    judged, excluded = _survey(world, location, stored, powered_off, request.without, request.seen_revision)
+    judged, choices = _survey(world, location, stored, request.choices)
     refusals.require_no_distribution(judged.survey)
     search = _store_search(world, stored)
-    off = plans.expand_powered_off(world, judged.survey, powered_off)
-    plans.require_powered_off(world, judged.survey, off)
+    exclusions = plans.exclusions_for(world, judged.survey, choices)
+    plans.require_powered_off(world, judged.survey, exclusions.powered_off)
 
     # Without a route, the snapshot is restored exactly as it is.
     route: Route | None = None
@@ -218,12 +208,12 @@ def _plan(
 
     restored = location if stored else ""
     judged, repairs = plans.with_key_files(
-        world, judged, search, excluded, restoring=True, restored=restored, replace_roots=replace_keys
+        world, judged, search, exclusions.without, restoring=True, restored=restored, replace_roots=replace_keys
     )
     named_in_full = stored is not None and request.snapshot == stored.path
     origin = other_hosts.find_origin(world, judged, location, search if stored else None)
     may_replace = request.from_other_cluster or named_in_full or origin.may_replace
-    plan = _make_plan(world, judged, location, route, off, excluded, from_other_cluster=may_replace)
+    plan = _make_plan(world, judged, location, route, exclusions, from_other_cluster=may_replace)
     assert plan.restore
     related = replace(plan.restore, other_timeline=origin.timeline, other_revision=origin.revision)
     plan = replace(plan, restore=replace(related, replaces_own=origin.is_on_hosts))
@@ -245,7 +235,7 @@ def _plan(
             *repeated("--timeline", filter(None, [request.timeline])),
         )
         plan = replace(plan, restore=replace(plan.restore, selector=selector))
-    if request.drop_leased_keys:
+    if choices.drop_leased_keys:
         plan = leased_keys.with_drop(plan)
     return plans.complete(world, judged, access.check_for_recovery(plan, judged.survey, world.connections))
 
@@ -268,18 +258,13 @@ def _locate(access: ClusterAccess, snapshot: str, stored: restore_backup.Choice 
 
 
 def _survey(
-    access: ClusterAccess,
-    location: str,
-    stored: restore_backup.Choice | None,
-    powered_off: Sequence[str],
-    without: Sequence[str],
-    seen_revision: int,
-) -> tuple[SurveyAndVerdict, tuple[str, ...]]:
-    """Survey the cluster and the data to restore. Return the result, and the members that ``without`` names."""
+    access: ClusterAccess, location: str, stored: restore_backup.Choice | None, choices: Choices
+) -> tuple[SurveyAndVerdict, Choices]:
+    """Survey the cluster and the data to restore. Return the result, and the choices with ``without`` as member names."""
     if stored:  # the inventory of ``access`` lists the backup
-        return plans.survey_for_plan(access, (), powered_off, without, seen_revision, stores=stored.search)
-    named = [location] if location else []
-    return plans.survey_for_plan(access, named, powered_off, without, seen_revision, stores=False)
+        return plans.survey_as_chosen(access, replace(choices, snapshots=()), stores=stored.search)
+    named = (location,) if location else ()
+    return plans.survey_as_chosen(access, replace(choices, snapshots=named), stores=False)
 
 
 def _store_search(access: ClusterAccess, stored: restore_backup.Choice | None) -> StoreSearch:
@@ -319,8 +304,7 @@ def _make_plan(
     judged: SurveyAndVerdict,
     location: str,
     route: Route | None,
-    powered_off: Sequence[str],
-    without: Sequence[str],
+    exclusions: Exclusions,
     *,
     from_other_cluster: bool,
 ) -> Plan:
@@ -336,8 +320,7 @@ def _make_plan(
         lineage,
         run=plans.new_run_id(),
         bin_dir=access.programs.folder if access.programs else "",
-        powered_off=powered_off,
-        without=without,
+        exclusions=exclusions,
         earlier_revision=_earlier_revision(survey),
         route=route,
         from_other_cluster=from_other_cluster,
@@ -354,14 +337,14 @@ def _with_key_repairs(plan: Plan, repairs: key_files.Repairs, search: StoreSearc
     return plan
 
 
-def _plan_at_time(access: ClusterAccess, request: _Request, time: float) -> PlanReport:
+def _plan_at_time(access: ClusterAccess, request: Request, time: float) -> PlanReport:
     """Plan the restore of the latest state that the stores or the members date to ``time``, and say how certain it is."""
     from requorum.features.objects.commands import queries  # these are slow to import
     from requorum.features.objects.commands.opening import LIVE, Inputs
 
     snapshot = request.snapshot
     found, coverage = restore_backup.choose_at(
-        access, snapshot, request.powered_off, time, request.timeline, request.purpose
+        access, snapshot, request.choices, time, request.timeline, request.purpose
     )
 
     def plan(stored: restore_backup.Choice | None, at: int | None, *notes: str) -> PlanReport:
@@ -410,8 +393,8 @@ def _plan_at_time(access: ClusterAccess, request: _Request, time: float) -> Plan
     return plan(choice, dated.cut_at, dated.moment.note, coverage, dated.unread)
 
 
-def _has_db(access: ClusterAccess, request: _Request) -> bool:
-    members = surveys.survey_hosts(access, (), request.powered_off, in_full=False).members
+def _has_db(access: ClusterAccess, request: Request) -> bool:
+    members = surveys.survey_hosts(access, (), request.choices.powered_off, in_full=False).members
     return any(member.known_live or member.sound_db for member in members)
 
 

@@ -22,6 +22,7 @@ from requorum.features.backups.timelines import ownership
 from requorum.operations import recovery_stores
 from requorum.operations import survey as surveys
 from requorum.operations.hosts import ClusterAccess
+from requorum.plans.choices import Choices
 from requorum.plans.restore import UNCHANGED
 from requorum.reports.plan import PlanReport
 from requorum.survey.datafiles.files import files_of
@@ -47,8 +48,8 @@ class Choice:
     unused_archive: str = ""
 
 
-def choose(
-    world: ClusterAccess, text: str, powered_off: Sequence[str], timeline: str = "", purpose: str = ""
+def choose_backup(
+    world: ClusterAccess, text: str, choices: Choices, timeline: str = "", purpose: str = ""
 ) -> Choice | None:
     """Return the backup that ``text`` names, or None if it names a file.
 
@@ -66,7 +67,7 @@ def choose(
     search, files = replace(search, name=match[1] or search.name), files_of(world.connections)
     listed = StoredBackups(search, files, refresh=True)
     if match[2] == LATEST:
-        disks = Disks.of(surveys.survey_hosts(world, (), powered_off, in_full=False).members)
+        disks = Disks.of(surveys.survey_hosts(world, (), choices.powered_off, in_full=False).members)
         listed, latest = _one_cluster(listed, disks, timeline, purpose, text)
         named = backup_names.latest(files, listed, latest.backups)
         named = replace(named, caveats=(*named.caveats, *latest.warnings))
@@ -100,7 +101,7 @@ def _unused_archive(listed: StoredBackups, path: str) -> str:
 
 
 def choose_at(
-    access: ClusterAccess, text: str, powered_off: Sequence[str], time: float, timeline: str = "", purpose: str = ""
+    access: ClusterAccess, text: str, choices: Choices, time: float, timeline: str = "", purpose: str = ""
 ) -> "tuple[tuple[Choice, Dated] | None, str]":
     """Return the stored data for a Unix time, if there is any, and a sentence on what the WAL archive covers.
 
@@ -118,7 +119,7 @@ def choose_at(
     if not listed.backups:
         return None, ""
     if match[2] == LATEST:
-        disks = Disks.of(surveys.survey_hosts(access, (), powered_off, in_full=False).members)
+        disks = Disks.of(surveys.survey_hosts(access, (), choices.powered_off, in_full=False).members)
         listed = listed.seen_from(disks)
         backups = listed.owned(disks)
         if text or timeline or (listed.spans and not disks.live):

@@ -5,6 +5,7 @@ from dataclasses import replace
 from typing import Literal
 
 from requorum.base.messages.phrases import format_count
+from requorum.plans.choices import Exclusions
 from requorum.reports.backup_freshness import BackupFreshness
 from requorum.runs.verify.access import Problem
 from requorum.survey.evidence.model import HostEvidence, MemberEvidence, Survey, Unknown
@@ -141,8 +142,9 @@ def credentials_finding(problem: Problem) -> Finding:
     return Finding(code=CODES["users"], level=level, subject="cluster", text=text, name="users")
 
 
-def cluster_findings(survey: Survey, verdict: Verdict, powered_off: Sequence[str]) -> Iterator[Finding]:
+def cluster_findings(survey: Survey, verdict: Verdict, exclusions: Exclusions) -> Iterator[Finding]:
     """Yield findings for gaps in the inventory, and for cluster-wide problems that would block a rebuild."""
+    powered_off = exclusions.powered_off
     dbs = [member.readable_db for member in survey.members if member.readable_db]
     all_reachable = all(member.reachable for member in survey.members)
     missing = ", ".join(name for name in verdict.unsurveyed if name not in powered_off) if all_reachable else ""

@@ -15,7 +15,7 @@ from requorum.base.errors import RequorumError
 from requorum.base.messages.suggestion import Suggestion
 from requorum.inventory.inventory import Inventory
 from requorum.plans import names
-from requorum.plans.choices import NO_CHOICES, Choices
+from requorum.plans.choices import NO_CHOICES, Choices, Exclusions
 from requorum.survey.evidence.model import Survey
 from requorum.verdict.model import Finding, Verdict
 
@@ -158,6 +158,11 @@ class Situation:
         """Every name of the hosts and members that are known to be powered off."""
         off = self.choices.powered_off
         return self.resolver.with_other_names(off) if off else ()
+
+    @property
+    def exclusions(self) -> Exclusions:
+        """The hosts and members that a plan would leave alone."""
+        return Exclusions(powered_off=self.powered_off, without=self.choices.without)
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)

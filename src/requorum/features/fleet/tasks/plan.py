@@ -13,7 +13,7 @@ from requorum.features.fleet.plans import Proposal, SavedPlan
 from requorum.features.fleet.reports import ClusterResult
 from requorum.features.fleet.tasks import diagnosis, proposals
 from requorum.operations.hosts import ClusterAccess, HostSelection, open_cluster, unreachable_among
-from requorum.operations.plan import expand_powered_off, new_run_id, plan_from_verdict, survey_for_plan
+from requorum.operations.plan import exclusions_for, expand_powered_off, new_run_id, plan_from_survey, survey_as_chosen
 from requorum.operations.support.blockers import Blockers
 from requorum.operations.survey import assess, survey_hosts, without_powered_off
 from requorum.plans.choices import NO_CHOICES, Choices
@@ -42,7 +42,7 @@ def run(
         judged = assess(survey, choices.seen_revision)
         if not judged.verdict.has_quorum:
             working("reading the disks in full")
-            judged, choices = _survey(cluster, choices)
+            judged, choices = survey_as_chosen(cluster, choices, salvage=True)
         saved, blockers = plans.load(records, task.cluster.name), Blockers(cluster, judged)
         last = results.load(records, "recover", task.cluster.name)
         last = last if saved and last and last.approval and last.approval.digest == saved.digest else None
@@ -65,29 +65,8 @@ def run(
     return _with_plan(task, judged, saved)
 
 
-def _survey(cluster: ClusterAccess, choices: Choices) -> tuple[SurveyAndVerdict, Choices]:
-    """Return a full survey, and the choices with ``without`` resolved to member names."""
-    judged, without = survey_for_plan(
-        cluster,
-        choices.snapshots,
-        choices.powered_off,
-        choices.without,
-        choices.seen_revision,
-        choices.source,
-        salvage=True,
-    )
-    return judged, replace(choices, without=without)
-
-
 def _propose(cluster: ClusterAccess, judged: SurveyAndVerdict, choices: Choices) -> Proposal:
-    planned = plan_from_verdict(
-        cluster,
-        judged,
-        powered_off=choices.powered_off,
-        without=choices.without,
-        source=choices.source,
-        drop_leased_keys=choices.drop_leased_keys,
-    )
+    planned = plan_from_survey(cluster, judged, replace(choices, snapshots=()))  # the survey has read them
     planned = replace(planned, plan=access.check_for_recovery(planned.plan, judged.survey, cluster.connections))
     unreachable = unreachable_among(cluster.connections, [host.name for host in judged.survey.powered_off])
     return proposals.propose(planned, cluster.inventory, choices, unreachable)
@@ -103,7 +82,7 @@ def _still_chosen(
     if not saved.choices.args:
         return None
     try:
-        judged, choices = _survey(cluster, saved.choices)
+        judged, choices = survey_as_chosen(cluster, saved.choices, salvage=True)
         proposal = _propose(cluster, judged, choices)
     except RequorumError as err:
         changed = any(fingerprint.disk_changes(saved.fingerprint, plain.survey, saved.plan.powered_off))
@@ -248,8 +227,7 @@ def _draft(cluster: ClusterAccess, judged: SurveyAndVerdict, choices: Choices) -
             judged.verdict,
             run=new_run_id(),
             bin_dir=cluster.programs.folder if cluster.programs else "",
-            powered_off=expand_powered_off(cluster, judged.survey, choices.powered_off),
-            without=choices.without,
+            exclusions=exclusions_for(cluster, judged.survey, choices),
             source_id=choices.source,
         )
     except RequorumError:

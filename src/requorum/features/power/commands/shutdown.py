@@ -24,6 +24,7 @@ from requorum.operations import survey as surveys
 from requorum.operations.check import serving_clients
 from requorum.operations.hosts import ClusterAccess, HostSelection
 from requorum.operations.operator import Operator
+from requorum.plans.choices import Choices
 from requorum.plans.model import Plan, PowerSettings
 from requorum.reports.plan import PlanReport
 from requorum.reports.power import Shutdown
@@ -45,7 +46,6 @@ __all__ = [
     "LATER_CLUSTERS_SHARE",
     "MIN_CONNECT_SECONDS",
     "POWER_OFF_SHARE",
-    "plan_shutdown",
     "resume",
     "shut_down",
 ]
@@ -60,13 +60,13 @@ A small share is enough, because shutting down the first cluster also stops the 
 MIN_CONNECT_SECONDS = 5.0
 
 
-def plan_shutdown(
+def plan_clusters(
     at: HostSelection,
     worlds: Sequence[ClusterAccess],
     wanted: PowerSettings,
+    choices: Choices,
     *,
     back_by: datetime.date | None = None,
-    powered_off: Sequence[str] = (),
     within: float = math.inf,
     take_over: bool = False,
     gate_name: Callable[[str], object] = str,
@@ -75,7 +75,6 @@ def plan_shutdown(
 
     - ``wanted``: the shutdown options, such as ``drain``, ``poweroff`` and ``force``
     - ``back_by``: the planned restart date; TLS certificates must be valid through the end of that day (UTC)
-    - ``powered_off``: hosts or members that are known to be powered off
     - ``within``: the time limit in seconds; a finite limit implies ``force``
     - ``take_over``: take over an existing lock; set this only if its holder is known to be dead
     - ``gate_name``: called with each cluster's name, and may raise Refused to reject it
@@ -93,9 +92,7 @@ def plan_shutdown(
         options = wanted if first else replace(wanted, drain=0.0, kubeconfig="")
         try:
             with multi_cluster.cluster_error_context(access, worlds):
-                planned = _plan(
-                    at, access, options, back_by, powered_off, within, take_over, only_cluster=len(worlds) == 1
-                )
+                planned = _plan(at, access, options, back_by, choices, within, take_over, only_cluster=len(worlds) == 1)
                 gate_name(planned.plan.cluster)
         except RequorumError as err:
             if first or not wanted.force or _is_concurrent_shutdown(err):
@@ -119,20 +116,21 @@ def _plan(
     access: ClusterAccess,
     options: PowerSettings,
     back_by: datetime.date | None,
-    powered_off: Sequence[str],
+    choices: Choices,
     time_limit: float,
     take_over: bool,
     *,
     only_cluster: bool,
 ) -> PlanReport:
-    survey, unresponsive = _survey_within(access, powered_off, time_limit)
+    survey, unresponsive = _survey_within(access, choices, time_limit)
     refusals.require_no_distribution(survey)
     if not options.force:  # a forced shutdown only warns, because the power may be about to fail
         surveys.require_files_in_place(survey)
-    verdict, absent = surveys.assess(survey).verdict, (*powered_off, *unresponsive)
+    verdict, absent = surveys.assess(survey).verdict, (*choices.powered_off, *unresponsive)
     workers = takeover.workers_of(access.inventory)
     worker_names = {worker.name for worker in workers}
-    off = plans.expand_powered_off(access, survey, [name for name in absent if name not in worker_names])
+    off = tuple(name for name in absent if name not in worker_names)
+    exclusions = plans.exclusions_for(access, survey, replace(choices, powered_off=off))
     try:
         previous = traces.read_previous_runs(survey, access.connections, take_over=take_over)
     except RequorumError as err:
@@ -149,7 +147,7 @@ def _plan(
         cordoned=shutdown_record.cordoned_nodes(survey),
         not_stopped=checks.unsurveyed_running_members(access, survey),
         shared=tuple(sorted({name for names in others.values() for name in names})),
-        workers=tuple(host for host in workers if host.name not in powered_off),
+        workers=tuple(host for host in workers if host.name not in choices.powered_off),
     )
     neighbor_warnings = procedure.check_other_clusters(others, options)
     run, bin_dir = plans.new_run_id() + SHUTDOWN, access.programs.folder if access.programs else ""
@@ -160,12 +158,12 @@ def _plan(
             neighbor_warnings,
         )
         return PlanReport(survey=survey, verdict=verdict, plan=empty_plan)
-    plans.require_powered_off(access, survey, () if options.force else off)
+    plans.require_powered_off(access, survey, () if options.force else exclusions.powered_off)
     objections = [
         Reason(code="host-not-stopped", subject=name, text=f"the services on {name} cannot be stopped: {cause}")
         for name, cause in unresponsive.items()
     ]
-    objections += procedure.find_risks(survey, verdict, off)
+    objections += procedure.find_risks(survey, verdict, exclusions)
     objections += checks.check_workers(selection, options, back_by) if math.isinf(time_limit) else ()
     try:
         cluster_objections, warnings, kubernetes = call_with_timeout(
@@ -193,8 +191,9 @@ def _plan(
     return PlanReport(survey=survey, verdict=verdict, plan=runbook.with_commands(plan))
 
 
-def _survey_within(access: ClusterAccess, off: Sequence[str], time_limit: float) -> tuple[Survey, dict[str, str]]:
+def _survey_within(access: ClusterAccess, choices: Choices, time_limit: float) -> tuple[Survey, dict[str, str]]:
     """Survey the cluster within the time limit. Also return the hosts that were skipped as unreachable or hung."""
+    off = choices.powered_off
     if math.isinf(time_limit):
         return surveys.survey_hosts(access, (), off, in_full=False), {}
     targets = [host for host in access.inventory.hosts if host.name not in off]
@@ -242,21 +241,23 @@ def shut_down(
 ) -> Iterator[Shutdown]:
     """Shut down each cluster that ``at`` selects, and yield its report.
 
-    See :func:`plan_shutdown` for the parameters and planning errors. Raises StoppedMidway if a step fails. A forced
-    shutdown instead stops as much as possible, and reports what may still be running.
+    ``powered_off`` has the hosts or members that are known to be powered off. See :func:`plan_clusters` for the other
+    parameters and the planning errors. Raises StoppedMidway if a step fails. A forced shutdown instead stops as much as
+    possible, and reports what may still be running.
     """
+    choices = Choices(powered_off=tuple(powered_off))
     operator.gate_presence()
     deadline = time.monotonic() + within
     stop_deadline = deadline - POWER_OFF_SHARE * within if wanted.poweroff and math.isfinite(within) else deadline
     if math.isfinite(within):  # the power is failing: a missing password file must not prevent the shutdown
         at = replace(at, etcd_auth=replace(at.etcd_auth, optional=True))
-    with hosts.open_clusters(at, powered_off) as clusters:
-        cluster_plans = plan_shutdown(
+    with hosts.open_clusters(at, choices.powered_off) as clusters:
+        cluster_plans = plan_clusters(
             at,
             clusters,
             wanted,
+            choices,
             back_by=back_by,
-            powered_off=powered_off,
             within=within,
             take_over=take_over,
             gate_name=operator.gate_name,

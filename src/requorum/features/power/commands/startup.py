@@ -28,6 +28,7 @@ from requorum.operations.hosts import ClusterAccess, HostSelection
 from requorum.operations.operator import Operator
 from requorum.operations.support import run_hosts
 from requorum.plans import gates, obstacles
+from requorum.plans.choices import Choices, Exclusions
 from requorum.plans.model import Plan, PowerSettings
 from requorum.reports.plan import PlanReport
 from requorum.reports.power import Startup
@@ -98,12 +99,11 @@ class _Precheck:
     """The results of the checks that precede a startup.
 
     - ``survey``: the original survey; in a forced startup, ``assessment`` holds a copy without the shutdown record
-    - ``powered_off``: the names of the powered-off hosts and their members
     """
 
     survey: Survey
     assessment: SurveyAndVerdict
-    powered_off: Sequence[str]
+    exclusions: Exclusions
     previous: traces.PreviousRuns
     decision: procedure.Decision
     clock_warnings: Sequence[Reason]
@@ -130,7 +130,8 @@ def start_up(
 
     Raises Refused, Locked or Unreachable before anything is started, and StoppedMidway for a later failure.
     """
-    started = _start_each(at, operator, wanted, wake, powered_off, opened, take_over=take_over)
+    choices = Choices(powered_off=tuple(powered_off))
+    started = _start_each(at, operator, wanted, wake, choices, opened, take_over=take_over)
     yield from after_recovery.run_and_report_all(started, at, operator, opened)
 
 
@@ -139,7 +140,7 @@ def _start_each(
     operator: Operator,
     options: PowerSettings,
     wake: str,
-    powered_off: Sequence[str],
+    choices: Choices,
     opened: Sequence[ClusterAccess],
     *,
     take_over: bool,
@@ -148,23 +149,27 @@ def _start_each(
     inventory.require_hosts("startup", Hint("to start etcd safely, run ", suggest("recover")))
     operator.gate_presence()
     if wake:
-        skipped = set(powered_off)
+        skipped = set(choices.powered_off)
         targets = [host for host in (*inventory.hosts, *inventory.workers) if not {host.name, host.member} & skipped]
         machines.wake_unreachable(wake, targets, selection)
         selection = replace(selection, wait=selection.wait or BOOT_SECONDS)
-    with contextlib.nullcontext([*opened]) if opened else hosts.open_clusters(selection, powered_off) as clusters:
+    with (
+        contextlib.nullcontext([*opened]) if opened else hosts.open_clusters(selection, choices.powered_off) as clusters
+    ):
         workers = {host.name for host in clusters[0].inventory.workers}
-        off = [name for name in powered_off if name not in workers]
+        choices = replace(choices, powered_off=tuple(name for name in choices.powered_off if name not in workers))
         prechecks, done = list[_Precheck](), list[str]()
         for cluster_access in clusters:
             with multi_cluster.cluster_error_context(cluster_access, clusters):
                 prechecks.append(
-                    precheck := _run_precheck(cluster_access, options, off, selection.tell, take_over=take_over)
+                    precheck := _run_precheck(cluster_access, options, choices, selection.tell, take_over=take_over)
                 )
                 operator.gate_name(precheck.assessment.verdict.cluster)
         for cluster_access, precheck in reversed([*zip(clusters, prechecks, strict=True)]):
             with multi_cluster.cluster_error_context(cluster_access, clusters, done):
-                report = _start(cluster_access, precheck, operator, options, off, selection.tell, take_over=take_over)
+                report = _start(
+                    cluster_access, precheck, operator, options, choices, selection.tell, take_over=take_over
+                )
             done.append(f"{report.cluster} is up")
             yield report
 
@@ -191,11 +196,11 @@ def start_up_after(
             inventory=inventory, connections=journal.connections, programs=hosts.binaries_for_plan(plan, at)
         )
         options = plan.power if plan.kind == "startup" else PowerSettings(kubeconfig=plan.power.kubeconfig)
-        off = (*journal.absent, *plan.powered_off)
+        choices = Choices(powered_off=(*journal.absent, *plan.powered_off))
         if plan.kind == "shutdown":
-            _require_latest_shutdown(plan, surveys.survey_hosts(cluster_access, (), off, in_full=False))
-        precheck = _run_precheck(cluster_access, options, off, at.tell, take_over=take_over)
-        report = _start(cluster_access, precheck, operator, options, off, at.tell, take_over=take_over)
+            _require_latest_shutdown(plan, surveys.survey_hosts(cluster_access, (), choices.powered_off, in_full=False))
+        precheck = _run_precheck(cluster_access, options, choices, at.tell, take_over=take_over)
+        report = _start(cluster_access, precheck, operator, options, choices, at.tell, take_over=take_over)
         if plan.kind == "startup":
             journal.write(journals.FINISHED, successor=report.run)
         elif not journal.absent:
@@ -217,7 +222,7 @@ def _require_latest_shutdown(plan: Plan, survey: Survey) -> None:
 def _run_precheck(
     cluster_access: ClusterAccess,
     options: PowerSettings,
-    off: Sequence[str],
+    choices: Choices,
     notify: Callable[[str], object],
     *,
     take_over: bool,
@@ -227,12 +232,12 @@ def _run_precheck(
     Raises Refused if starting is unsafe, Locked if another run holds a lock, and Unreachable if a required host is
     down.
     """
-    names = _reachable_hosts(cluster_access, off)
+    names = _reachable_hosts(cluster_access, choices)
     connections = [cluster_access.connections[name] for name in names]
     with in_background(lambda: parallel_map(machine.time_service, connections)) as time_services:
-        survey = shutdown_record.accept_short_wals(_survey_when_settled(cluster_access, off, notify))
+        survey = shutdown_record.accept_short_wals(_survey_when_settled(cluster_access, choices, notify))
     services = dict(zip(names, time_services.result(), strict=True))
-    powered_off = plans.expand_powered_off(cluster_access, survey, off)
+    exclusions = plans.exclusions_for(cluster_access, survey, choices)
     previous = traces.read_previous_runs(survey, cluster_access.connections, take_over=take_over)
     assessment = surveys.assess(shutdown_record.without_records(survey) if options.force else survey)
     clocks, notes = _check_clocks(survey, services, force=options.force)
@@ -246,7 +251,7 @@ def _run_precheck(
     return _Precheck(
         survey=survey,
         assessment=assessment,
-        powered_off=powered_off,
+        exclusions=exclusions,
         previous=previous,
         decision=decision,
         clock_warnings=clocks,
@@ -259,7 +264,7 @@ def _start(
     precheck: _Precheck,
     operator: Operator,
     options: PowerSettings,
-    off: Sequence[str],
+    choices: Choices,
     notify: Callable[[str], object],
     *,
     take_over: bool,
@@ -272,7 +277,7 @@ def _start(
         notify(decision.reason)
         try:
             recovery = recover.start_run(
-                plans.plan_from_verdict(cluster_access, assessment, powered_off=off),
+                plans.plan_from_survey(cluster_access, assessment, choices),
                 cluster_access,
                 operator,
                 take_over=take_over,
@@ -281,18 +286,18 @@ def _start(
             if attempts_left == 1:
                 raise
             notify("etcd has already started on its own")
-            precheck = _run_precheck(cluster_access, options, off, notify, take_over=take_over)
+            precheck = _run_precheck(cluster_access, options, choices, notify, take_over=take_over)
             return _start(
                 cluster_access,
                 precheck,
                 operator,
                 options,
-                off,
+                choices,
                 notify,
                 take_over=take_over,
                 attempts_left=attempts_left - 1,
             )
-        report = _finish_after_recovery(recovery, cluster_access, operator, options, off)
+        report = _finish_after_recovery(recovery, cluster_access, operator, options, choices)
         recovery_warnings = [reason for reason in reasons_of(recovery) if reason.code != "nodes-cordoned"]
         updated = replace(report, found=decision.reason, recovery=recovery)
         return with_warnings(updated, merged(recovery_warnings, reasons_of(report)))
@@ -325,7 +330,7 @@ def _start(
             subject=name,
             text=f"{name} was skipped; rerun `requorum startup` when the host is back",
         )
-        for name in precheck.powered_off
+        for name in precheck.exclusions.powered_off
         if name in cluster_access.connections.names()
     ]
     warnings += [
@@ -339,7 +344,10 @@ def _start(
     ]
     plan = with_warnings(
         replace(
-            plan, powered_off=tuple(name for name in precheck.powered_off if name in assessment.verdict.unsurveyed)
+            plan,
+            powered_off=tuple(
+                name for name in precheck.exclusions.powered_off if name in assessment.verdict.unsurveyed
+            ),
         ),
         warnings,
     )
@@ -353,17 +361,17 @@ def _start(
 
 
 def _finish_after_recovery(
-    recovery: Recovery, cluster_access: ClusterAccess, operator: Operator, options: PowerSettings, off: Sequence[str]
+    recovery: Recovery, cluster_access: ClusterAccess, operator: Operator, options: PowerSettings, choices: Choices
 ) -> Startup:
     """Run the remaining startup steps, such as uncordoning nodes, after a recovery has started etcd."""
     confirmed = replace(operator, yes=True, confirm=recovery.cluster, show=lambda _: None)
     try:
         return _start(
             cluster_access,
-            _run_precheck(cluster_access, options, off, str, take_over=False),
+            _run_precheck(cluster_access, options, choices, str, take_over=False),
             confirmed,
             options,
-            off,
+            choices,
             str,
             take_over=False,
         )
@@ -375,11 +383,11 @@ def _finish_after_recovery(
         ) from err
 
 
-def _reachable_hosts(cluster_access: ClusterAccess, off: Sequence[str]) -> list[str]:
+def _reachable_hosts(cluster_access: ClusterAccess, choices: Choices) -> list[str]:
     """Return the names of the reachable hosts. Raises Unreachable if a host is down but was not declared powered off.
 
-    ``off`` holds the ``--powered-off`` arguments. If any is a member name or ID, its host is not known yet, so
-    Unreachable is raised only if every host is down.
+    If a ``--powered-off`` argument is a member name or ID, its host is not known yet, so Unreachable is raised only if
+    every host is down.
     """
 
     def error_of(name: str) -> Unreachable | None:
@@ -390,7 +398,7 @@ def _reachable_hosts(cluster_access: ClusterAccess, off: Sequence[str]) -> list[
         return None
 
     all_hosts = [host.name for host in cluster_access.inventory.hosts]
-    names = [name for name in all_hosts if name not in off]
+    names = [name for name in all_hosts if name not in choices.powered_off]
     errors = {
         name: error for name, error in zip(names, parallel_map(error_of, names), strict=True) if error is not None
     }
@@ -398,13 +406,14 @@ def _reachable_hosts(cluster_access: ClusterAccess, off: Sequence[str]) -> list[
     if errors and len(errors) == len(names):
         hint = errors[names[0]].hint
         raise Unreachable(f"no host can be reached: {'; '.join(reasons.values())}", changed=UNCHANGED, hint=hint)
-    if errors and set(off) <= set(all_hosts):  # mapping a member's name or ID to its host requires the survey
-        raise _unreachable_error(reasons, off)
+    # Mapping a member's name or ID to its host requires the survey.
+    if errors and set(choices.powered_off) <= set(all_hosts):
+        raise _unreachable_error(reasons, choices)
     return [name for name in names if name not in errors]
 
 
-def _unreachable_error(reasons: Mapping[str, str], off: Sequence[str]) -> Unreachable:
-    flags = repeated("--powered-off", (*off, *reasons))
+def _unreachable_error(reasons: Mapping[str, str], choices: Choices) -> Unreachable:
+    flags = repeated("--powered-off", (*choices.powered_off, *reasons))
     return Unreachable(
         "; ".join(reasons.values()) or "no etcd host is reachable",
         changed=UNCHANGED,
@@ -421,14 +430,14 @@ def _unreachable_error(reasons: Mapping[str, str], off: Sequence[str]) -> Unreac
     )
 
 
-def _survey_when_settled(cluster_access: ClusterAccess, off: Sequence[str], notify: Callable[[str], object]) -> Survey:
+def _survey_when_settled(cluster_access: ClusterAccess, choices: Choices, notify: Callable[[str], object]) -> Survey:
     """Survey every disk in full. While etcd is still starting, repeat the survey for up to ``SELF_START_SECONDS``."""
     for attempt, _ in enumerate(attempts(SELF_START_SECONDS, 1)):
-        survey = surveys.survey_hosts(cluster_access, (), off, in_full=True, stores=False)
+        survey = surveys.survey_hosts(cluster_access, (), choices.powered_off, in_full=True, stores=False)
         refusals.require_no_distribution(survey)
         unreachable = {host.name: host.unreachable for host in survey.hosts if host.unreachable}
         if attempt == 0 and (unreachable or not survey.members):
-            raise _unreachable_error(unreachable, off)
+            raise _unreachable_error(unreachable, choices)
         if not procedure.is_starting_up(survey):
             break
         if attempt == 0:

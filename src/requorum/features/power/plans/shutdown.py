@@ -8,6 +8,7 @@ from requorum.base.messages.long_lists import abridged, abridged_warnings
 from requorum.base.messages.reasons import Reason, add_warnings, texts, with_warnings
 from requorum.base.shell.shellwords import quote
 from requorum.plans import outlines, planning
+from requorum.plans.choices import NO_EXCLUSIONS, Exclusions
 from requorum.plans.model import Plan, PlanHost, PowerSettings
 from requorum.plans.replace import is_serving_voter, restart_warning
 from requorum.runs.support.disk_probe import SPARE_BYTES
@@ -26,7 +27,7 @@ KUBELETS = ("kubelet",)
 SNAPSHOTS_KEPT = 3
 
 
-def find_risks(survey: Survey, verdict: Verdict, powered_off: Collection[str]) -> Iterator[Reason]:
+def find_risks(survey: Survey, verdict: Verdict, exclusions: Exclusions) -> Iterator[Reason]:
     """Yield each reason why the cluster might not come back intact after a shutdown."""
     if not verdict.all_serving:
         yield Reason(code="cluster-unhealthy", text=f"the cluster is not healthy: {verdict.summary}")
@@ -39,7 +40,7 @@ def find_risks(survey: Survey, verdict: Verdict, powered_off: Collection[str]) -
             )
     if all(member.reachable for member in survey.members):
         for name in verdict.unsurveyed:
-            if name not in powered_off:
+            if name not in exclusions.powered_off:
                 yield Reason(
                     code="member-not-stopped",
                     subject=name,
@@ -180,7 +181,7 @@ def base_plan(
 
     ``stopped_units`` lists the units that an earlier shutdown stopped, each as ``HOST: UNIT``.
     """
-    plan = planning.new_plan(survey, verdict, run, bin_dir, (), ())
+    plan = planning.new_plan(survey, verdict, run, bin_dir, (), NO_EXCLUSIONS)
     # Cluster-wide requests go to the first member, so put a serving voter first.
     participants = sorted(
         (member for member in survey.members if member.name in roles),

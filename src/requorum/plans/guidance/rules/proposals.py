@@ -102,8 +102,7 @@ def recovery_refusal(now: Situation, source: str = "") -> RequorumError | None:
             now.verdict,
             run=_TRIAL,
             bin_dir=now.bin_dir,
-            powered_off=now.powered_off,
-            without=now.choices.without,
+            exclusions=now.exclusions,
             source_id=source,
         )
     except RequorumError as err:
@@ -113,7 +112,7 @@ def recovery_refusal(now: Situation, source: str = "") -> RequorumError | None:
 
 def replacement_refusal(now: Situation, member: str) -> RequorumError | None:
     try:
-        replace_plan(now.survey, now.verdict, member, run=_TRIAL, bin_dir=now.bin_dir, powered_off=now.powered_off)
+        replace_plan(now.survey, now.verdict, member, run=_TRIAL, bin_dir=now.bin_dir, exclusions=now.exclusions)
     except RequorumError as err:
         return err
     return None

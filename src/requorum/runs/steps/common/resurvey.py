@@ -20,6 +20,7 @@ from requorum.hosts.etcd_programs.binaries import Binaries
 from requorum.hosts.location import origin_of
 from requorum.inventory.inventory import Host, Inventory
 from requorum.plans import discarded, effective_plan, gates, key_files, leased_keys, names, obstacles, restore
+from requorum.plans.choices import Exclusions
 from requorum.plans.effective_plan import Decision, ResurveyResult
 from requorum.plans.model import Plan, Restore, stages_early, suppliers_of
 from requorum.plans.obstacles import Obstructed
@@ -327,7 +328,7 @@ def replan(
     source = next((source for source in verdict.sources if source.id == source_id), None)
     keep_source = source is not None and (agreed.named or not _has_better_option(verdict, source))
     excluded = _left_out_names(agreed, survey)
-    powered_off, without = (*agreed.powered_off, *excluded), [member.name for member in agreed.only_read]
+    exclusions = _exclusions_of(agreed, survey)
     if agreed.restore:
         current = restore.make_plan(
             survey,
@@ -336,8 +337,7 @@ def replan(
             lineage or Lineage(),
             run=agreed.run,
             bin_dir=agreed.tools,
-            powered_off=powered_off,
-            without=without,
+            exclusions=exclusions,
             bump=agreed.bump,
             route=route,
             # An earlier release did not record its check of a stored backup in the plan.
@@ -354,8 +354,7 @@ def replan(
             verdict,
             run=agreed.run,
             bin_dir=agreed.tools,
-            powered_off=powered_off,
-            without=without,
+            exclusions=exclusions,
             source_id=source_id if keep_source else "",
             named=agreed.named and keep_source,
             holding_run_id=holding_run(member.deployment for member in agreed.members),
@@ -374,8 +373,15 @@ def replan(
 
 def require_hosts_fit(agreed: Plan, survey: Survey, verdict: Verdict) -> None:
     """Make those of :func:`replan`'s checks of a restore that do not depend on its data. Raises Refused."""
-    powered_off = (*agreed.powered_off, *_left_out_names(agreed, survey))
-    gates.check_restore(survey, verdict, None, powered_off, [member.name for member in agreed.only_read])
+    gates.check_restore(survey, verdict, None, _exclusions_of(agreed, survey))
+
+
+def _exclusions_of(agreed: Plan, survey: Survey) -> Exclusions:
+    """Return the exclusions of an approved plan. A member that a resumed run has left out counts as powered off."""
+    return Exclusions(
+        powered_off=(*agreed.powered_off, *_left_out_names(agreed, survey)),
+        without=tuple(member.name for member in agreed.only_read),
+    )
 
 
 def _left_out_names(agreed: Plan, survey: Survey) -> list[str]:
