@@ -51,6 +51,7 @@ def test_a_renamed_field_is_read_and_passed_under_its_old_name(tmp_path):
         "from requorum.survey.evidence import Run; Run(first=1, last=2)",
         "from requorum.survey.evidence import *; Run(first=1, last=2)",
         "import requorum.survey.evidence; requorum.survey.evidence.Run",
+        "from requorum.reports.contents import *; Fork, Kept",
         "from requorum.verdict import values; values.Basis",
         "from requorum.proof import check, next_step; from requorum.etcdfiles.wal import scan; check.evaluate, scan.Scan",
         "from requorum.operations.backup.schedule import manage; manage.install",

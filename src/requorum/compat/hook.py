@@ -89,6 +89,8 @@ def _add_old_names(module: ModuleType, path: str) -> None:
             setattr(module, name, _resolve(target))
         else:
             elsewhere[name] = target
+    if "__all__" in vars(module):  # so that `import *` gives them as before
+        vars(module)["__all__"] = [*module.__all__, *(name for name in elsewhere if name != "*")]
     own_lookup = vars(module).get("__getattr__")
 
     def look_up(name: str) -> Any:
