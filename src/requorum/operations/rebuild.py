@@ -7,7 +7,7 @@ from dataclasses import replace
 from pathlib import Path
 
 from requorum.base.errors import Refused, RequorumError, UsageError
-from requorum.base.messages.reasons import Reason, with_warnings
+from requorum.base.messages.reasons import Reason, add_warnings, with_warnings
 from requorum.base.runtime import private_dirs
 from requorum.base.shell.shellwords import quote
 from requorum.base.user_input import output_files
@@ -155,7 +155,7 @@ def _build(
     )
     if mismatch:
         text = f"{mismatch}; the snapshot has etcd's result, so the stated loss may be wrong; keep the input files"
-        report = with_warnings(report, [*report.warning_reasons, Reason(code="prediction-wrong", text=text)])
+        report = add_warnings(report, Reason(code="prediction-wrong", text=text))
     return RebuildResult(judged=assessment, report=report)
 
 

@@ -7,7 +7,7 @@ resumed run uses them too.
 
 from dataclasses import dataclass, replace
 
-from requorum.base.messages.reasons import Reason, merged, reasons_of, with_warnings
+from requorum.base.messages.reasons import HasWarnings, Reason, merged, reasons_of, with_warnings
 from requorum.base.messages.warning_codes import WarningCode
 from requorum.plans import outlines
 from requorum.plans.losses import LeasedKeys, LostWrites
@@ -52,7 +52,7 @@ class Role:
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
-class Decision:
+class Decision(HasWarnings):
     """The new values of the plan fields that the re-survey can change.
 
     - ``weaker``: a description of each way in which the updated plan is worse than the approved plan.

@@ -7,7 +7,7 @@ from collections.abc import Collection
 from dataclasses import dataclass
 from typing import Literal
 
-from requorum.base.messages.reasons import Reason
+from requorum.base.messages.reasons import HasWarnings, Reason
 from requorum.base.messages.suggestion import Suggestion, suggest
 from requorum.plans.losses import LeasedKeys, LostWrites
 from requorum.plans.route import Rewind
@@ -269,7 +269,7 @@ class Restore:
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
-class Plan:
+class Plan(HasWarnings):
     """The members, hosts, steps and parameters of a run."""
 
     schema: Literal["requorum/Plan/v1"] = "requorum/Plan/v1"

@@ -4,7 +4,7 @@ from dataclasses import dataclass
 from typing import Literal
 
 from requorum.base.messages.error_codes import ErrorCode
-from requorum.base.messages.reasons import Reason
+from requorum.base.messages.reasons import HasWarnings, Reason
 from requorum.reports.backup_manifest import Manifest, Verification
 from requorum.reports.backup_prune import PrunedStore
 
@@ -37,7 +37,7 @@ class BackupUpload:
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
-class BackupCreate:
+class BackupCreate(HasWarnings):
     """The result of backing up one cluster.
 
     - ``state``: "created" if a store has the new backup and no test restore failed, or "skipped" if none was due.
@@ -57,6 +57,5 @@ class BackupCreate:
     pruned: tuple[PrunedStore, ...] = ()
     seconds: float = 0.0
     error: BackupFailure | None = None
-    warnings: tuple[str, ...] = ()
     warning_reasons: tuple[Reason, ...] = ()
     notes: tuple[Reason, ...] = ()

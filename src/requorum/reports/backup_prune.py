@@ -3,7 +3,7 @@
 from dataclasses import dataclass
 from typing import Literal
 
-from requorum.base.messages.reasons import Reason
+from requorum.base.messages.reasons import HasWarnings, Reason
 
 __all__ = ["BackupPrune", "PrunedBackup", "PrunedStore"]
 
@@ -52,7 +52,7 @@ class PrunedBackup:
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
-class PrunedStore:
+class PrunedStore(HasWarnings):
     """The result of pruning one store. If it was refused or failed, ``problem`` says why, and ``hint`` what to do.
 
     A "skipped" store has no retention policy.
@@ -66,7 +66,6 @@ class PrunedStore:
     problem: str = ""
     hint: str = ""
     hidden_versions: bool = False
-    warnings: tuple[str, ...] = ()
     warning_reasons: tuple[Reason, ...] = ()
     notes: tuple[str, ...] = ()
     archive_objects: int = 0

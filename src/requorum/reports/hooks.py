@@ -3,7 +3,7 @@
 from dataclasses import dataclass
 from typing import Literal
 
-from requorum.base.messages.reasons import Reason
+from requorum.base.messages.reasons import HasWarnings, Reason
 
 __all__ = ["HookResult", "HookState", "Hooks"]
 
@@ -29,12 +29,11 @@ class HookResult:
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
-class Hooks:
+class Hooks(HasWarnings):
     """The report of ``requorum hooks``."""
 
     schema: str = "requorum/Hooks/v1"
     run: str
     cluster: str
     hooks: tuple[HookResult, ...] = ()
-    warnings: tuple[str, ...] = ()
     warning_reasons: tuple[Reason, ...] = ()

@@ -2,14 +2,14 @@
 
 from dataclasses import dataclass
 
-from requorum.base.messages.reasons import Reason
+from requorum.base.messages.reasons import HasWarnings, Reason
 from requorum.runs.verify.prove import Proof
 
 __all__ = ["Join"]
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
-class Join:
+class Join(HasWarnings):
     """The report of ``requorum member join``.
 
     - ``node``, ``address``: the host's name in Kubernetes, and the address that it advertises
@@ -28,5 +28,4 @@ class Join:
     actions: tuple[str, ...]
     set_aside: tuple[str, ...] = ()
     proof: Proof | None = None
-    warnings: tuple[str, ...] = ()
     warning_reasons: tuple[Reason, ...] = ()

@@ -2,7 +2,7 @@
 
 from dataclasses import dataclass
 
-from requorum.base.messages.reasons import Reason
+from requorum.base.messages.reasons import HasWarnings, Reason
 from requorum.etcd.mvcc.usage import Usage
 from requorum.reports.hooks import HookResult
 from requorum.reports.runs import IncompleteHost, Recovery
@@ -23,7 +23,7 @@ class ShutdownBackup:
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
-class Shutdown:
+class Shutdown(HasWarnings):
     """The result of a shutdown.
 
     - ``certificate``: the shutdown record, or None if the shutdown ended before writing it
@@ -46,13 +46,12 @@ class Shutdown:
     last: str = ""
     left: tuple[IncompleteHost, ...] = ()
     backup: ShutdownBackup | None = None
-    warnings: tuple[str, ...] = ()
     warning_reasons: tuple[Reason, ...] = ()
     notes: tuple[str, ...] = ()
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
-class Startup:
+class Startup(HasWarnings):
     """The result of a startup.
 
     - ``found``: a description of the cluster's state before the startup
@@ -73,7 +72,6 @@ class Startup:
     uncordoned: tuple[str, ...] = ()
     left_cordoned: tuple[str, ...] = ()
     hooks: tuple[HookResult, ...] = ()
-    warnings: tuple[str, ...] = ()
     warning_reasons: tuple[Reason, ...] = ()
     notes: tuple[str, ...] = ()
 
@@ -103,7 +101,7 @@ class MaintenanceAction:
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
-class Maintenance:
+class Maintenance(HasWarnings):
     """The report of ``requorum maintain``.
 
     - ``dbs``: the db sizes before maintenance
@@ -124,5 +122,4 @@ class Maintenance:
     done: tuple[MaintenanceAction, ...] = ()
     alarms_left: tuple[str, ...] = ()
     known_faults: tuple[str, ...] = ()
-    warnings: tuple[str, ...] = ()
     warning_reasons: tuple[Reason, ...] = ()

@@ -2,7 +2,7 @@
 
 from dataclasses import dataclass
 
-from requorum.base.messages.reasons import Reason
+from requorum.base.messages.reasons import HasWarnings, Reason
 from requorum.deployments.distributions.values import RestoreStep
 from requorum.reports.survey import SurveyAndVerdict
 from requorum.runs.workbench.audit import Audit
@@ -26,7 +26,7 @@ class DistributionRestore:
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
-class Rebuild:
+class Rebuild(HasWarnings):
     """A rebuilt snapshot, with its recovery source and any warnings about data loss.
 
     ``proof`` explains how the loss was determined. ``audit`` is the comparison of the snapshot with the members' dbs.

@@ -2,7 +2,7 @@
 
 from dataclasses import dataclass
 
-from requorum.base.messages.reasons import Reason
+from requorum.base.messages.reasons import HasWarnings, Reason
 
 __all__ = ["RegeneratedFile", "Regeneration"]
 
@@ -18,7 +18,7 @@ class RegeneratedFile:
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
-class Regeneration:
+class Regeneration(HasWarnings):
     """The report of ``requorum regenerate``. There is a warning for each damaged file that was left as it is.
 
     ``stopped`` has the hosts on which kubelet is stopped, so that a recovery can check etcd's data and start it.
@@ -29,5 +29,4 @@ class Regeneration:
     dry_run: bool
     files: tuple[RegeneratedFile, ...] = ()
     stopped: tuple[str, ...] = ()
-    warnings: tuple[str, ...] = ()
     warning_reasons: tuple[Reason, ...] = ()

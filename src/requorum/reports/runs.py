@@ -5,7 +5,7 @@ from dataclasses import dataclass
 from requorum.base.errors import Locked, Refused, RequorumError, UsageError
 from requorum.base.messages.error_codes import ErrorCode
 from requorum.base.messages.hint import KeepsCommands
-from requorum.base.messages.reasons import Reason
+from requorum.base.messages.reasons import HasWarnings, Reason, reasons_of
 from requorum.base.messages.suggestion import Suggestion, suggest
 from requorum.plans.guidance import member_commands
 from requorum.plans.losses import LeasedKeys, LostWrites
@@ -87,7 +87,7 @@ class DrillResult:
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
-class Recovery:
+class Recovery(HasWarnings):
     """The result of a recovery, a restore or a member replacement.
 
     - ``verdict``: the kind of plan that was executed
@@ -141,7 +141,7 @@ class Recovery:
     def remaining(self) -> list[Suggestion]:
         """The commands that complete the run, without the options that select the hosts."""
         steps = [member_commands.replacement(fenced.member) for fenced in self.left_fenced]
-        if any(reason.code.startswith("hook-") for reason in self.warning_reasons):
+        if any(reason.code.startswith("hook-") for reason in reasons_of(self)):
             steps.append(suggest("hooks", self.run))
         return [*steps, suggest("check")] if self.warnings else steps
 

@@ -1,12 +1,9 @@
-"""Warnings with stable codes.
-
-Objects store their warnings in two parallel tuples: ``warnings`` holds only the text, and ``warning_reasons`` holds the
-text with its code. Set them only through this module, which keeps them in sync.
-"""
+"""Warnings with stable codes, and the only code that writes an object's warnings."""
 
 import dataclasses
+import inspect
 from collections.abc import Iterable
-from typing import Any, ClassVar, Protocol, TypeVar
+from typing import TYPE_CHECKING, Any, ClassVar, TypeVar
 
 from requorum.base.messages.warning_codes import WarningCode
 
@@ -29,16 +26,35 @@ class Reason:
         return self.code, self.subject
 
 
-class HasWarnings(Protocol):
-    """A dataclass that carries warnings."""
+class HasWarnings:
+    """A base for a dataclass with the field ``warning_reasons``.
 
-    __dataclass_fields__: ClassVar[dict[str, Any]]
+    JSON and the Python API also have the texts alone, as ``warnings``. This base adds that field just before
+    ``warning_reasons``, and :func:`with_warnings` derives its value. An inherited field would come first in JSON.
+    A class declares ``warnings`` itself only if its stored form requires the field, which then has no default.
+    """
 
-    @property
-    def warnings(self) -> tuple[str, ...]: ...
+    __slots__ = ()
 
-    @property
-    def warning_reasons(self) -> tuple[Reason, ...]: ...
+    if TYPE_CHECKING:
+        __dataclass_fields__: ClassVar[dict[str, Any]]
+
+        @property
+        def warnings(self) -> tuple[str, ...]:
+            """The text of each warning."""
+
+        @property
+        def warning_reasons(self) -> tuple[Reason, ...]:
+            """Each warning with its code and subject."""
+
+    def __init_subclass__(cls) -> None:
+        declared = inspect.get_annotations(cls)
+        if "warnings" in declared or "warning_reasons" not in declared:
+            return
+        fields = list(declared.items())
+        fields.insert(list(declared).index("warning_reasons"), ("warnings", tuple[str, ...]))
+        cls.__annotations__ = dict(fields)
+        cls.warnings = ()  # type: ignore[assignment, method-assign]
 
 
 W = TypeVar("W", bound=HasWarnings)

@@ -3,7 +3,7 @@
 from dataclasses import dataclass
 from typing import Any, Literal
 
-from requorum.base.messages.reasons import Reason
+from requorum.base.messages.reasons import HasWarnings, Reason
 from requorum.base.messages.suggestion import Suggestion
 from requorum.features.objects.catalog import Identity
 from requorum.features.objects.comparison import Difference
@@ -21,7 +21,7 @@ class DataSource:
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
-class Diff:
+class Diff(HasWarnings):
     """What changes from ``a`` to ``b``. ``counts`` is keyed by kind, and then by change."""
 
     schema: str = "requorum/Diff/v1"
@@ -29,7 +29,6 @@ class Diff:
     b: DataSource
     counts: dict[str, dict[str, int]]
     changes: tuple[Difference, ...]
-    warnings: tuple[str, ...] = ()
     warning_reasons: tuple[Reason, ...] = ()
 
 
@@ -80,7 +79,7 @@ class DeletionBurst:
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
-class ObjectHistory:
+class ObjectHistory(HasWarnings):
     """The surviving ``versions`` or, with ``--deleted``, the ``bursts``, oldest first.
 
     Nothing is missing from revision ``complete_from`` on. Some changes are known from ``partial_from`` on.
@@ -97,7 +96,6 @@ class ObjectHistory:
     wal_read: bool
     versions: tuple[ObjectVersion, ...]
     bursts: tuple[DeletionBurst, ...]
-    warnings: tuple[str, ...] = ()
     warning_reasons: tuple[Reason, ...] = ()
     notes: tuple[str, ...] = ()
     kept_snapshot: str = ""
@@ -105,7 +103,7 @@ class ObjectHistory:
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
-class Extraction:
+class Extraction(HasWarnings):
     """The objects to apply, in order, or else plain keys. ``hidden`` has the Secrets whose values are not shown.
 
     ``generated`` names the objects that are left out because Kubernetes creates them.
@@ -117,7 +115,6 @@ class Extraction:
     hidden: tuple[dict[str, Any], ...]
     generated: tuple[str, ...]
     notes: tuple[str, ...]
-    warnings: tuple[str, ...] = ()
     warning_reasons: tuple[Reason, ...] = ()
 
 

@@ -3,7 +3,7 @@
 from dataclasses import dataclass
 from typing import Literal
 
-from requorum.base.messages.reasons import Reason
+from requorum.base.messages.reasons import HasWarnings, Reason
 
 __all__ = ["AffectedKey", "KeyProblem", "LostRevisions", "Salvage"]
 
@@ -44,7 +44,7 @@ class LostRevisions:
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
-class Salvage:
+class Salvage(HasWarnings):
     """A salvaged snapshot, and what it may lack. It is ``complete`` if there are no warnings.
 
     - ``base``: the db that the other inputs were used to repair
@@ -70,6 +70,5 @@ class Salvage:
     auth_enabled: bool | None
     omitted_writes: int
     notes: tuple[str, ...]
-    warnings: tuple[str, ...] = ()
     warning_reasons: tuple[Reason, ...] = ()
     next_command: str

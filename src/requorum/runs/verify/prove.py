@@ -14,7 +14,7 @@ from typing import Any, Literal
 
 from requorum.base.errors import RequorumError
 from requorum.base.messages.hint import Hint
-from requorum.base.messages.reasons import Reason, add_warnings, with_warnings
+from requorum.base.messages.reasons import HasWarnings, Reason, add_warnings, with_warnings
 from requorum.base.messages.suggestion import suggest
 from requorum.base.runtime.polling import attempts
 from requorum.base.shell import shellwords
@@ -61,7 +61,7 @@ class EndpointStatus:
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
-class Proof:
+class Proof(HasWarnings):
     """The result of verifying a running cluster.
 
     - ``hash``: the hash that the members share at ``revision``, or empty if they differ or deny access.

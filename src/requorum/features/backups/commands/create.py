@@ -10,7 +10,7 @@ from typing import TYPE_CHECKING
 
 from requorum.base.errors import Refused, RequorumError, UsageError
 from requorum.base.messages.phrases import join_names
-from requorum.base.messages.reasons import Reason, add_warnings
+from requorum.base.messages.reasons import Reason, add_warnings, reasons_of
 from requorum.etcd.mvcc.dbfile import DbFacts
 from requorum.features.backups import catalog, due, empty_stores, failed_uploads, packing, publish, spool
 from requorum.features.backups.commands import admission, agreement, describe, members, targets, wal_requests
@@ -394,7 +394,7 @@ def _prune(
 ) -> BackupCreate:
     from requorum.features.backups.commands.prune import prune_store
 
-    doubtful = any(reason.code == "members-differ" for reason in report.warning_reasons)
+    doubtful = any(reason.code == "members-differ" for reason in reasons_of(report))
     for blocked, cause in (
         (report.error, "the test restore failed"),
         (any(upload.error for upload in report.stores), "an upload failed"),

@@ -3,7 +3,7 @@
 from dataclasses import dataclass
 from typing import Literal
 
-from requorum.base.messages.reasons import Reason
+from requorum.base.messages.reasons import HasWarnings, Reason
 from requorum.reports.backup_create import BackupFailure
 
 __all__ = ["BackupArchive", "Shipped"]
@@ -31,11 +31,10 @@ class Shipped:
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
-class BackupArchive:
+class BackupArchive(HasWarnings):
     """The shipments of one cluster. With ``--follow``, each report is one round of one store."""
 
     schema: Literal["requorum/BackupArchive/v1"] = "requorum/BackupArchive/v1"
     cluster: str
     stores: tuple[Shipped, ...]
-    warnings: tuple[str, ...] = ()
     warning_reasons: tuple[Reason, ...] = ()

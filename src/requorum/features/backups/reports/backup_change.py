@@ -3,7 +3,7 @@
 from dataclasses import dataclass, field
 from typing import Literal
 
-from requorum.base.messages.reasons import Reason
+from requorum.base.messages.reasons import HasWarnings, Reason
 from requorum.reports.backup_manifest import Manifest
 
 __all__ = ["BackupChange", "BackupGet", "BackupProbe", "ChangedCopy", "Outcome", "ProbedStore"]
@@ -26,20 +26,19 @@ class ChangedCopy:
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
-class BackupChange:
+class BackupChange(HasWarnings):
     """The changes to one cluster's backups. ``archive_objects`` counts the objects of the WAL archive that were copied."""
 
     schema: Literal["requorum/BackupChange/v1"] = "requorum/BackupChange/v1"
     cluster: str
     copies: tuple[ChangedCopy, ...]
-    warnings: tuple[str, ...] = ()
     warning_reasons: tuple[Reason, ...] = ()
     notes: tuple[str, ...] = ()
     archive_objects: int = 0
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
-class BackupGet:
+class BackupGet(HasWarnings):
     """A backup that was downloaded from ``store`` and unpacked. ``files`` are relative to ``directory``."""
 
     schema: Literal["requorum/BackupGet/v1"] = "requorum/BackupGet/v1"
@@ -50,7 +49,6 @@ class BackupGet:
     files: tuple[str, ...]
     manifest: Manifest
     lacking_in: dict[str, str] = field(default_factory=dict)
-    warnings: tuple[str, ...] = ()
     warning_reasons: tuple[Reason, ...] = ()
 
 
@@ -69,11 +67,10 @@ class ProbedStore:
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
-class BackupProbe:
+class BackupProbe(HasWarnings):
     """Whether one cluster's stores can be written."""
 
     schema: Literal["requorum/BackupProbe/v1"] = "requorum/BackupProbe/v1"
     cluster: str
     stores: tuple[ProbedStore, ...]
-    warnings: tuple[str, ...] = ()
     warning_reasons: tuple[Reason, ...] = ()

@@ -3,7 +3,7 @@
 from dataclasses import dataclass
 from typing import Literal
 
-from requorum.base.messages.reasons import Reason
+from requorum.base.messages.reasons import HasWarnings, Reason
 from requorum.reports.backup_manifest import Manifest, Verification
 
 __all__ = [
@@ -113,7 +113,7 @@ class ListedTimeline:
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
-class BackupList:
+class BackupList(HasWarnings):
     """A cluster's backups, newest first, followed by those without a manifest. ``latest`` is an ID, or empty."""
 
     schema: Literal["requorum/BackupList/v1"] = "requorum/BackupList/v1"
@@ -121,7 +121,6 @@ class BackupList:
     latest: str
     backups: tuple[ListedBackup, ...]
     stores: tuple[ListedStore, ...]
-    warnings: tuple[str, ...] = ()
     warning_reasons: tuple[Reason, ...] = ()
     notes: tuple[str, ...] = ()
     archive: ListedArchive | None = None
@@ -129,12 +128,11 @@ class BackupList:
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
-class BackupShow:
+class BackupShow(HasWarnings):
     """One backup."""
 
     schema: Literal["requorum/BackupShow/v1"] = "requorum/BackupShow/v1"
     cluster: str
     backup: ListedBackup
     stores: tuple[ListedStore, ...]
-    warnings: tuple[str, ...] = ()
     warning_reasons: tuple[Reason, ...] = ()

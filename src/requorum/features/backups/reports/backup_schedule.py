@@ -3,7 +3,7 @@
 from dataclasses import dataclass
 from typing import Literal
 
-from requorum.base.messages.reasons import Reason
+from requorum.base.messages.reasons import HasWarnings, Reason
 
 __all__ = ["BackupSchedule", "Change", "Outcome", "ScheduleFile", "State", "Timer"]
 
@@ -50,7 +50,7 @@ class Timer:
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
-class BackupSchedule:
+class BackupSchedule(HasWarnings):
     """The timers of a cluster. ``every`` is the inventory's period in seconds, and ``at`` its time of day."""
 
     schema: str = "requorum/BackupSchedule/v1"
@@ -59,6 +59,5 @@ class BackupSchedule:
     at: str = ""
     dry_run: bool = False
     timers: tuple[Timer, ...]
-    warnings: tuple[str, ...] = ()
     warning_reasons: tuple[Reason, ...] = ()
     notes: tuple[str, ...] = ()

@@ -2,7 +2,7 @@
 
 from dataclasses import dataclass
 
-from requorum.base.messages.reasons import Reason
+from requorum.base.messages.reasons import HasWarnings, Reason
 from requorum.features.backups.reports.backup_archive import BackupArchive
 from requorum.features.backups.reports.backup_schedule import BackupSchedule
 from requorum.features.backups.reports.backup_verify import BackupVerify
@@ -12,7 +12,7 @@ __all__ = ["BackupSetup"]
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
-class BackupSetup:
+class BackupSetup(HasWarnings):
     """What was set up. It has no private key.
 
     - ``settings_file``: the file with the backup settings, and ``added`` the names of those that were written now
@@ -31,5 +31,4 @@ class BackupSetup:
     archives: tuple[BackupArchive, ...] = ()
     restores: tuple[BackupVerify, ...] = ()
     schedule: BackupSchedule | None = None
-    warnings: tuple[str, ...] = ()
     warning_reasons: tuple[Reason, ...] = ()

@@ -4,7 +4,7 @@ from dataclasses import dataclass
 from typing import Literal
 
 from requorum.base.messages.error_codes import ErrorCode
-from requorum.base.messages.reasons import Reason
+from requorum.base.messages.reasons import HasWarnings, Reason
 from requorum.reports.backup_manifest import Verification
 
 __all__ = ["BackupVerify", "CheckedArchive", "CheckedCopy"]
@@ -54,7 +54,7 @@ class CheckedArchive:
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
-class BackupVerify:
+class BackupVerify(HasWarnings):
     """The checks of one cluster's backups. ``passed`` is whether each backup has a good copy, and none has a bad one.
 
     A bad part of the WAL archive fails the check too.
@@ -64,6 +64,5 @@ class BackupVerify:
     cluster: str
     passed: bool
     copies: tuple[CheckedCopy, ...]
-    warnings: tuple[str, ...] = ()
     warning_reasons: tuple[Reason, ...] = ()
     archive: tuple[CheckedArchive, ...] = ()

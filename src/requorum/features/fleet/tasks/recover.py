@@ -7,6 +7,7 @@ from dataclasses import dataclass, replace
 from requorum.base import errors
 from requorum.base.errors import RequorumError
 from requorum.base.messages.hint import Hint
+from requorum.base.messages.reasons import reasons_of
 from requorum.base.messages.suggestion import Need, suggest
 from requorum.features.fleet import plans, results
 from requorum.features.fleet.engine import MISSING_INPUT_CODES, Records, Task
@@ -133,7 +134,7 @@ def _with_backup_problems(result: ClusterResult, report: Recovery, unread: list[
     """
     if backup := report.backup:
         problems = [f"the backup after the run failed: {backup.error.message}"] if backup.error else []
-        problems += [reason.text for reason in backup.warning_reasons if reason.code == "backup-not-stored"]
+        problems += [reason.text for reason in reasons_of(backup) if reason.code == "backup-not-stored"]
         result = replace(result, details=(*result.details, *backup.warnings))
     else:
         problems = [f"cannot read the backup store {url}" for url in unread]

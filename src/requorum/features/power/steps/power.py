@@ -9,7 +9,7 @@ from typing import TypeVar
 
 from requorum.base.errors import RequorumError
 from requorum.base.messages.hint import Hint
-from requorum.base.messages.reasons import Reason, add_warnings
+from requorum.base.messages.reasons import HasWarnings, Reason, add_warnings
 from requorum.base.messages.suggestion import suggest
 from requorum.base.runtime.polling import attempts
 from requorum.base.shell.shellwords import Line
@@ -45,7 +45,7 @@ already stopped accepting requests.
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
-class Outcome:
+class Outcome(HasWarnings):
     """The result of a shutdown or startup step.
 
     - ``done``: the items that the step acted on.
@@ -55,7 +55,6 @@ class Outcome:
 
     done: tuple[str, ...] = ()
     left: tuple[str, ...] = ()
-    warnings: tuple[str, ...] = ()
     warning_reasons: tuple[Reason, ...] = ()
     notes: tuple[str, ...] = ()
 

@@ -6,7 +6,7 @@ from collections.abc import Sequence
 from dataclasses import dataclass
 
 from requorum.base.errors import RequorumError
-from requorum.base.messages.reasons import Reason, add_warnings
+from requorum.base.messages.reasons import HasWarnings, Reason, add_warnings
 from requorum.base.shell.shellwords import Line, comment, join, line
 from requorum.etcd import output
 from requorum.features.power.steps import power
@@ -27,7 +27,7 @@ WRITER_SECONDS = 3.0
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
-class Quiesced:
+class Quiesced(HasWarnings):
     """The state that all members agreed on before the shutdown.
 
     ``hash`` is the KV hash at ``revision``, and ``compacted`` is the compaction revision. These fields are unset if the
@@ -37,7 +37,6 @@ class Quiesced:
     hash: str = ""
     revision: int = 0
     compacted: int = 0
-    warnings: tuple[str, ...] = ()
     warning_reasons: tuple[Reason, ...] = ()
     notes: tuple[str, ...] = ()
 

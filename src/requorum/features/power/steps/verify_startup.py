@@ -4,7 +4,7 @@ from dataclasses import dataclass
 
 from requorum.base.errors import RequorumError
 from requorum.base.messages.hint import Hint
-from requorum.base.messages.reasons import Reason, add_warnings, reasons_of, with_warnings
+from requorum.base.messages.reasons import HasWarnings, Reason, add_warnings, reasons_of, with_warnings
 from requorum.base.messages.suggestion import suggest
 from requorum.base.shell.shellwords import Line
 from requorum.plans.model import Plan
@@ -18,7 +18,7 @@ from requorum.survey.member.endpoint import Denied, Endpoint
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
-class StartupCheck:
+class StartupCheck(HasWarnings):
     """The result of verifying a cluster after a startup.
 
     - ``proof``: the verification result, or None if etcd denied access.
@@ -27,7 +27,6 @@ class StartupCheck:
 
     proof: Proof | None = None
     as_certified: bool = False
-    warnings: tuple[str, ...] = ()
     warning_reasons: tuple[Reason, ...] = ()
 
 

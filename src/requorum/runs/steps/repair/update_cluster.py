@@ -9,7 +9,7 @@ from collections.abc import Iterator
 from dataclasses import dataclass
 
 from requorum.base.errors import RequorumError, Unreachable
-from requorum.base.messages.reasons import Reason, with_warnings
+from requorum.base.messages.reasons import HasWarnings, Reason, with_warnings
 from requorum.base.runtime.polling import attempts
 from requorum.base.shell.shellwords import PIPE, Line, comment, line
 from requorum.deployments.controlplane import components, readiness
@@ -34,11 +34,10 @@ _MARK = "requorum.io/address-changed-by"
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
-class UpdatedCluster:
+class UpdatedCluster(HasWarnings):
     """The ConfigMaps that have the new addresses, and the warnings about what is left to do."""
 
     config_maps: tuple[str, ...] = ()
-    warnings: tuple[str, ...] = ()
     warning_reasons: tuple[Reason, ...] = ()
 
 
