@@ -4,6 +4,7 @@ import os
 import shutil
 import signal
 import subprocess
+import sys
 from collections.abc import Callable, Iterator
 from contextlib import AbstractContextManager, contextmanager
 from pathlib import Path
@@ -12,6 +13,7 @@ import pytest
 from hypothesis import HealthCheck, settings
 
 from lab.tools import etcds
+from requorum.base.messages.hint import Hint
 from requorum.features.rehearsal import cluster
 from requorum.features.rehearsal.gateway import Gateway
 from tests import unprivileged
@@ -45,6 +47,20 @@ def _private_state(tmp_path_factory: pytest.TempPathFactory) -> None:
     """Keep tests out of the developer's state directory, which holds real backups and run records."""
     os.environ.pop("REQUORUM_STATE_DIR", None)
     os.environ["XDG_STATE_HOME"] = str(tmp_path_factory.mktemp("user-state"))
+
+
+@pytest.fixture(scope="session", autouse=True)
+def _hints_keep_their_commands() -> Iterator[None]:
+    """Fail if requorum formats a Hint that has commands. This finds those that mypy sees as ``Any`` or ``object``."""
+
+    def format_hint(hint: Hint, spec: str) -> str:
+        if hint.commands and sys._getframe(1).f_globals["__name__"].startswith("requorum."):
+            pytest.fail(f"formatting drops the commands of: {hint.text}")
+        return format(hint.text, spec)
+
+    with pytest.MonkeyPatch.context() as patch:
+        patch.setattr(Hint, "__format__", format_hint)
+        yield
 
 
 @pytest.fixture(scope="session")

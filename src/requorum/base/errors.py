@@ -1,6 +1,6 @@
 """Error classes and exit codes. Each class's docstring is the description of its exit code in the help.
 
-An error has these attributes:
+An error is a ``Message``, and has these attributes:
 
 - ``message``: what failed, and where.
 - ``hint``: what to do next. Pass a ``Hint`` if it names a command that can stop etcd or discard data.
@@ -19,12 +19,13 @@ from typing import TYPE_CHECKING, ClassVar, Literal
 
 from requorum.base.messages.error_codes import ErrorCode
 from requorum.base.messages.hint import Hint
+from requorum.base.messages.message import Message
 
 if TYPE_CHECKING:
     from requorum.base.messages.suggestion import Need, Suggestion
 
 
-class RequorumError(Exception):
+class RequorumError(Message, Exception):
     """The command failed; nothing was changed."""
 
     exit_code: ClassVar[int] = 1
@@ -32,26 +33,43 @@ class RequorumError(Exception):
     leading: tuple[Suggestion, ...] = ()
     needs: Need = ""
 
-    def __init__(self, message: str, *, hint: str = "", changed: str = "", code: ErrorCode | Literal[""] = "") -> None:
+    def __init__(
+        self, message: str, *, hint: str | Hint = "", changed: str = "", code: ErrorCode | Literal[""] = ""
+    ) -> None:
         super().__init__(message)
         self.code: ErrorCode = code or self.default_code
         self.message = message
-        self.advice = Hint(hint)
+        self.advice: Hint = Hint(hint)
         self.changed = changed
+
+    @property
+    def subject(self) -> str:
+        """Empty, because an error names its subject in its text."""
+        return ""
+
+    @property
+    def text(self) -> str:
+        """The ``message``."""
+        return self.message
+
+    @property
+    def commands(self) -> tuple[Suggestion, ...]:
+        """The ``leading`` commands, then those of the hint."""
+        return tuple(dict.fromkeys((*self.leading, *self.advice.commands)))
 
     @property
     def hint(self) -> str:
         """The text of ``advice``. Assigning a hint also replaces the commands of the old one."""
-        return str(self.advice)
+        return self.advice.text
 
     @hint.setter
-    def hint(self, hint: str) -> None:
+    def hint(self, hint: str | Hint) -> None:
         self.advice = Hint(hint)
 
     @property
     def next(self) -> tuple[Suggestion, ...]:
-        """The ``leading`` commands, then those of the hint. Assigning sets ``leading``."""
-        return tuple(dict.fromkeys((*self.leading, *self.advice.commands)))
+        """The ``commands``. Assigning sets ``leading``."""
+        return self.commands
 
     @next.setter  # noqa: A003 (the attribute's name is released)
     def next(self, commands: tuple[Suggestion, ...]) -> None:
@@ -80,7 +98,7 @@ class Unreachable(RequorumError):
     exit_code = 5
     default_code: ClassVar[ErrorCode] = "unreachable"
 
-    def __init__(self, message: str, *, hint: str = "", changed: str = "", hosts: Sequence[str] = ()) -> None:
+    def __init__(self, message: str, *, hint: str | Hint = "", changed: str = "", hosts: Sequence[str] = ()) -> None:
         super().__init__(message, hint=hint, changed=changed)
         self.hosts = tuple(hosts)
 

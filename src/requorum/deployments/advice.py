@@ -27,7 +27,7 @@ class Advice:
         "fix the member's etcd configuration (an empty data dir is fine); if the host is not a member, use a "
         "requorum.yaml that omits it"
     )
-    correct_settings: str = "correct the setting"
+    correct_settings: str | Hint = "correct the setting"
     settings_in: str = ""
     issuer: str = ""
     free_space: str = ""

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from dataclasses import dataclass, field, replace
-from typing import Literal
+from typing import ClassVar, Literal
 
 from requorum.base.messages.hint import KeepsCommands
 from requorum.etcd.raft import identity
@@ -46,7 +46,7 @@ class Hazard(KeepsCommands):
     - ``flag``: if set, only etcd versions that recognize this flag are affected
     """
 
-    _ADVICE_FIELD = "remedy"
+    _ADVICE_FIELD: ClassVar[Literal["remedy"]] = "remedy"
 
     kind: str
     setting: str

@@ -27,6 +27,7 @@ from dataclasses import dataclass, field, replace
 from pathlib import Path
 
 from requorum.base.errors import Refused, UsageError
+from requorum.base.messages.hint import Hint
 from requorum.base.user_input import input_files, times_and_names
 from requorum.deployments.values import SPEC_TYPES, AnySpec
 from requorum.deployments.workload.values import WorkloadSpec
@@ -111,7 +112,7 @@ class Inventory:
         """Whether any member runs in a StatefulSet or a container of its own."""
         return any(host.address.workload for host in self.hosts)
 
-    def require_hosts(self, command: str, instead: str) -> None:
+    def require_hosts(self, command: str, instead: str | Hint) -> None:
         """Raise Refused if ``command`` cannot work, because a member has no host of its own."""
         if self.has_workloads:
             text = f"{command} does not apply to etcd in a StatefulSet or container"

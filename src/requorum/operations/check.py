@@ -210,7 +210,7 @@ def _blocker_findings(blockers: Blockers) -> Iterator[Finding]:
     explained = {item.run for item in items if item.kind == "unfinished-run"}
     fenced = {(item.host, item.run) for item in items if item.kind == "fence"}
     for item in items:
-        advice = f"run `{item.command}` to resolve this" if item.command else "wait for the run to finish"
+        advice = f"run `{item.advice.text}` to resolve this" if item.advice else "wait for the run to finish"
         if item.kind == "unfinished-run" and is_power_run(item.run):
             text = f"run {item.run} {item.what}; {advice}"
             yield Finding(code="power-run-unfinished", level="warning", subject="cluster", text=text, name="unfinished")

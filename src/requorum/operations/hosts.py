@@ -9,6 +9,7 @@ from pathlib import Path
 from typing import TYPE_CHECKING
 
 from requorum.base.errors import RequorumError, Unreachable, UsageError
+from requorum.base.messages.hint import Hint
 from requorum.base.messages.long_lists import abridged
 from requorum.base.runtime.polling import attempts
 from requorum.base.shell.shellwords import quote
@@ -279,16 +280,16 @@ def unavailable_hosts(connections: Connections, without: Sequence[str] = ()) -> 
     return {name: reason for name, reason in zip(names, parallel_map(absence_reason, names), strict=True) if reason}
 
 
-def unreachable_hint(access: ClusterAccess, name: str, reason: str) -> str:
+def unreachable_hint(access: ClusterAccess, name: str, reason: str) -> Hint:
     """Return what to do about a host that a survey could not reach."""
     host = next(host for host in access.inventory.hosts if host.name == name)
     if not host.etcd.in_helper:
-        return client.error_hint(host.address, reason)
+        return Hint(client.error_hint(host.address, reason))
     try:
         access.connections[name].call(net.read_clock)  # the connection remembers why its helper failed
     except RequorumError as err:
-        return err.hint
-    return "rerun the command"
+        return err.advice
+    return Hint("rerun the command")
 
 
 def unreachable_among(connections: Connections, names: Collection[str]) -> dict[str, str]:

@@ -200,6 +200,7 @@ def _refuse_if_corrupt(access: ClusterAccess, survey: Survey) -> None:
     common, count = next(iter(Counter(hashes.values()).most_common()), ("", 0))
     comparable = len({text.partition(" ")[2] for text in hashes.values()}) == 1
     outliers = [name for name, digest in hashes.items() if digest != common]
+    hint: str | Hint
     detail, hint = (
         "the members cannot be compared right now",
         "preserve every disk, and run `requorum survey --verify` to see what each contains",

@@ -197,7 +197,7 @@ def plan_from_survey(world: ClusterAccess, judged: SurveyAndVerdict, choices: Ch
     if not found.repair:
         return planned
     # The verdict is for the repaired hosts, but the members' states and the cause of the outage are facts.
-    verdict = replace(planned.verdict, cause=actual.verdict.cause)
+    verdict = replace(planned.verdict, cause=actual.verdict.cause, refusal_hint=planned.verdict.advice)
     return replace(planned, survey=repaired_survey.with_states_of(actual.survey, planned.survey), verdict=verdict)
 
 

@@ -177,7 +177,7 @@ def _check_host(
 ) -> Iterator[CheckResult]:
     if host.unreachable:
         reason = host.unreachable.removeprefix(f"{host.name}: ")
-        yield "ssh", "danger", f"unreachable: {reason}; {unreachable_hint(cluster_access, host.name, reason)}"
+        yield "ssh", "danger", f"unreachable: {reason}; {unreachable_hint(cluster_access, host.name, reason).text}"
         return
     connection = cluster_access.connections[host.name]
     if not surroundings.of(connection).is_machine:

@@ -164,8 +164,16 @@ def _decide_on_set_aside(survey: Survey, old_dirs: Sequence[Path]) -> Verdict:
     text = f"only set-aside data remains ({', '.join(map(str, old_dirs))}), so any later writes are unknown"
     verdict = decide(survey, only_set_aside=codes.Reason("only-set-aside-data", text))
     if verdict.kind in (model.START_AS_IS, model.REBUILD):
-        verdict = replace(verdict, kind=model.REBUILD, summary=text, start=None, rule="J", rule_code="rebuild")
-    return replace(verdict, proof=(text,), basis=None)
+        verdict = replace(
+            verdict,
+            kind=model.REBUILD,
+            summary=text,
+            start=None,
+            rule="J",
+            rule_code="rebuild",
+            refusal_hint=verdict.advice,
+        )
+    return replace(verdict, proof=(text,), basis=None, refusal_hint=verdict.advice)
 
 
 def _check_target(target: Path, inputs: Sequence[Path]) -> None:

@@ -7,6 +7,7 @@ from collections.abc import Collection, Iterator, Sequence
 from dataclasses import dataclass, field
 
 from requorum.base.errors import RequorumError, UsageError
+from requorum.base.messages.hint import Hint
 from requorum.base.shell import shellwords
 from requorum.deployments import surroundings
 from requorum.deployments.run_names import held_by
@@ -168,7 +169,7 @@ def _hook_items(blockers: Blockers, runs: Collection[str]) -> Iterator[Item]:
             )
 
 
-def _unpin_command(blockers: Blockers, run: str, host: str) -> str:
+def _unpin_command(blockers: Blockers, run: str, host: str) -> str | Hint:
     """Return the command to suggest for releasing the container images that ``run`` pinned on ``host``."""
     if blockers.is_neighbours(run):
         return blockers.releasing(run, host)
@@ -229,7 +230,7 @@ def _file_items(blockers: Blockers, listing: _HostListing) -> Iterator[Item]:
             )
 
 
-def _unfence_command(blockers: Blockers, run: str, host: str) -> str:
+def _unfence_command(blockers: Blockers, run: str, host: str) -> str | Hint:
     """Return the command that lifts a run's fence on a host, or an empty string if there is no fence.
 
     The fence must be lifted before the run's files are deleted or its container images are unpinned.
@@ -249,7 +250,7 @@ def _classify(entry: Entry) -> tuple[ItemKind, str]:
     return "run-files", "plan, journal and working files"
 
 
-def _cleanup_command(blockers: Blockers, run: str, host: str) -> str | None:
+def _cleanup_command(blockers: Blockers, run: str, host: str) -> str | Hint | None:
     """Return the next requorum command toward deleting a run's files, or None if they must be deleted manually."""
     if blockers.is_unfinished(run) or blockers.is_live(run):
         return blockers.finishing(run)

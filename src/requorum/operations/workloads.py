@@ -157,4 +157,4 @@ def _nothing_found(selection: WorkloadSelection, machine: str, seen: Sequence[en
         hint = f"if the project was moved, select its containers with `--container NAME` ({known}); " if known else ""
         hint += f"if the containers were removed, create them without starting them, with `{create}`"
         return UsageError(f"no etcd container on {machine} was created from {selection.compose}", hint=hint)
-    return UsageError(f"{error.message} on {machine}", hint=error.hint)
+    return UsageError(f"{error.message} on {machine}", hint=error.advice)

@@ -182,7 +182,7 @@ def is_down(survey: Survey) -> bool:
     return not members_with_leader(survey) and not may_be_serving(survey)
 
 
-def fence_hint(verdict: Verdict) -> str:
+def fence_hint(verdict: Verdict) -> Hint:
     """Return a hint that explains how to stop a live cluster. A recovery never stops a live cluster itself."""
     return Hint(
         "to abandon the live cluster anyway, stop it with ",
@@ -203,7 +203,7 @@ def _refuse_live_cluster(survey: Survey, verdict: Verdict) -> None:
             hint="do not replace or restore anything until you know which data is correct",
         )
     if verdict.has_quorum:
-        hint: str = "a restore would discard the data of the running members"
+        hint: str | Hint = "a restore would discard the data of the running members"
         examined = all(is_examined(member) or not member.reachable for member in survey.members)
         if examined and not (verdict.all_serving and verdict.hazards):
             hint = join_hints([hint, fence_hint(verdict)])
@@ -332,7 +332,7 @@ def recovery_without_reset_hosts(survey: Survey, verdict: Verdict) -> Suggestion
     return suggest("recover", *repeated("--powered-off", off)).when("if etcd was removed from those hosts")
 
 
-def _reset_hint(survey: Survey, verdict: Verdict) -> str:
+def _reset_hint(survey: Survey, verdict: Verdict) -> Hint:
     return Hint(
         f"if etcd was removed from {', '.join(reset_hosts(survey))}, as by a reset or a reinstall, run ",
         recovery_without_reset_hosts(survey, verdict),

@@ -298,7 +298,7 @@ def _refusal(hosts: Sequence[HostKeys], problems: Sequence[_Problem], *, restori
     backup = next(host.backup for host in hosts if host.backup)
     name, backup_id = cluster_in(backup), id_in(backup)
     get = suggest("backup", "get", backup_id, "DIR", "--cluster", name).with_blank("DIR")
-    steps: list[str] = (
+    steps: list[str | Hint] = (
         []
         if all(problem.withheld for problem in blocking)
         else [Hint("run ", get, ", and copy the CAs from DIR/secrets to the hosts")]

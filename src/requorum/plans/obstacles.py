@@ -34,7 +34,7 @@ class Obstructed(Refused):
     """A refusal whose reasons and fixes are all among the verdict's findings. The hint is ``fixes``, then ``ways_past``."""
 
     default_code = "start-blocked"
-    fixes = ""
+    fixes: str | Hint = ""
     ways_past = ""
 
 
@@ -159,12 +159,14 @@ def _is_left_to_the_run(survey: Survey, finding: Finding) -> bool:
     return finding.code == "disk-full" and not any(map(lacks_space_for_kubelet, affected))
 
 
-def _fix(survey: Survey, finding: Finding) -> str:
+def _fix(survey: Survey, finding: Finding) -> str | Hint:
     if finding.code != "certificate-unreadable":
         return finding.advice
     if may_be_serving(survey):
         return "put the file back first; if a stored backup has it, `requorum backup get latest DIRECTORY` unpacks it"
-    hints = ["put the file back first; requorum does that if a stored backup has it, and you pass `--identity FILE`"]
+    hints: list[str | Hint] = [
+        "put the file back first; requorum does that if a stored backup has it, and you pass `--identity FILE`"
+    ]
     hints += [f"the store {store.subject} cannot be read: {store.text}" for store in survey.stores.failures]
     if running := [member.name for member in survey.members if member.known_process and member.known_process.running]:
         hints.append(Hint(f"etcd is still running on {', '.join(running)}, so run ", suggest("fence"), " first"))

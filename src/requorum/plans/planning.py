@@ -4,6 +4,7 @@ from collections.abc import Sequence
 from dataclasses import replace
 
 from requorum.base.errors import Refused
+from requorum.base.messages.hint import Hint
 from requorum.base.messages.reasons import Reason, with_warnings
 from requorum.etcd.versions import minor_of
 from requorum.hosts.etcd_programs.binaries import expected_in
@@ -99,7 +100,7 @@ def _restart_warnings(survey: Survey, names: set[str]) -> list[Reason]:
         Reason(
             code="restart-loop",
             subject=member.name,
-            text=f"{member.name} may not stay up until you fix this: {cause.text}; {cause.fix}",
+            text=Hint(f"{member.name} may not stay up until you fix this: {cause.text}; ", cause.advice),
         )
         for member in survey.members
         if member.name in names and (cause := endings.lasting_cause(member))

@@ -57,7 +57,7 @@ def make_plan(
     holding_run_id = holding_run_id or holding_run(member.deployment for member in survey.members)
     holding_run_id = holding_run_id if verdict.kind == model.START_AS_IS else ""
     if holding_run_id and not source_id:
-        gates.check_all(survey, replace(verdict, kind=model.REBUILD), exclusions)
+        gates.check_all(survey, replace(verdict, kind=model.REBUILD, refusal_hint=verdict.advice), exclusions)
         source_id, named = gates.choose_source(survey, verdict, "", exclusions).id, False
     gates.check_all(survey, verdict, exclusions, source_id)
     as_is = verdict.kind == model.START_AS_IS and not source_id

@@ -23,7 +23,7 @@ class Problem:
 
     host: str
     why: str
-    remedy: str
+    remedy: str | Hint
 
 
 def sed_script(moves: Mapping[str, str]) -> str:
@@ -57,7 +57,7 @@ def other_family(host: str, new: str) -> Problem:
 def address_without_kubeadm(host: str, member: MemberEvidence | None, old: Sequence[str], new: str) -> Problem:
     """Describe a new address on a host whose etcd or control plane comes from another installer."""
     deployment = member.known_deployment if member else None
-    steps = [f"put {new} in the installer's inventory"]
+    steps: list[str | Hint] = [f"put {new} in the installer's inventory"]
     if deployment and deployment.files and old:
         steps.append(f"on {host}, run `{_sed(dict.fromkeys(old, new), *deployment.files)}`")
     for item in member.certificates if member else ():

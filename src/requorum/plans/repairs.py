@@ -308,7 +308,7 @@ def is_repaired(finding: Finding) -> bool:
     )
 
 
-def combined_hint(survey: Survey, verdict: Verdict, choices: Choices) -> str:
+def combined_hint(survey: Survey, verdict: Verdict, choices: Choices) -> str | Hint:
     """Return the command with every repair that is needed, unless a finding's fix is the same.
 
     A fix names only its own repair, and none of the operator's other choices.

@@ -200,7 +200,7 @@ def _removal_plan(plan: Plan, name: str, old: Peer, listed: Sequence[Peer], step
     warning = Reason(
         code="member-removed-only",
         subject=name,
-        text=f"without {name}, the cluster is one member short{risk}; {steps}",
+        text=Hint(f"without {name}, the cluster is one member short{risk}; ", steps),
     )
     plan = replace(
         plan,
@@ -528,10 +528,12 @@ def _check_can_start(survey: Survey, verdict: Verdict, target: MemberEvidence, l
     cannot_dial = [member.name for member in live if addresses.intersection(member.unresolved)]
     # A new member must also ask its peers for the member list, so a name that only one side resolves is not enough.
     findings = [
-        replace(it, level="danger") if (it.code, it.level) == ("unresolved-name", "warning") else it
+        replace(it, level="danger", fix=it.advice) if (it.code, it.level) == ("unresolved-name", "warning") else it
         for it in verdict.findings
     ]
-    strict = replace(verdict, findings=start_checks.with_overrides(findings, survey.ignored_checks))
+    strict = replace(
+        verdict, findings=start_checks.with_overrides(findings, survey.ignored_checks), refusal_hint=verdict.advice
+    )
     obstacles.require_none(survey, strict, [target.name, *cannot_dial])
 
 

@@ -1,9 +1,10 @@
 """The report of ``requorum backup create``."""
 
 from dataclasses import dataclass
-from typing import Literal
+from typing import ClassVar, Literal
 
 from requorum.base.messages.error_codes import ErrorCode
+from requorum.base.messages.hint import KeepsCommands
 from requorum.base.messages.reasons import HasWarnings, Reason
 from requorum.reports.backup_manifest import Manifest, Verification
 from requorum.reports.backup_prune import PrunedStore
@@ -12,8 +13,10 @@ __all__ = ["BackupCreate", "BackupFailure", "BackupUpload"]
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
-class BackupFailure:
+class BackupFailure(KeepsCommands):
     """An error, and the exit code that it causes unless another store succeeds."""
+
+    _ADVICE_FIELD: ClassVar[Literal["hint"]] = "hint"
 
     code: ErrorCode
     message: str

@@ -1,8 +1,9 @@
 """The report of ``requorum backup prune``."""
 
 from dataclasses import dataclass
-from typing import Literal
+from typing import ClassVar, Literal
 
+from requorum.base.messages.hint import KeepsCommands
 from requorum.base.messages.reasons import HasWarnings, Reason
 
 __all__ = ["BackupPrune", "PrunedBackup", "PrunedStore"]
@@ -52,13 +53,15 @@ class PrunedBackup:
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
-class PrunedStore(HasWarnings):
+class PrunedStore(KeepsCommands, HasWarnings):
     """The result of pruning one store. If it was refused or failed, ``problem`` says why, and ``hint`` what to do.
 
     A "skipped" store has no retention policy.
     ``hidden_versions`` is set if the store is known to keep deleted data.
     ``archive_objects`` and ``archive_size`` count the WAL archive's objects that were, or would be, deleted.
     """
+
+    _ADVICE_FIELD: ClassVar[Literal["hint"]] = "hint"
 
     store: str
     state: Literal["done", "refused", "failed", "skipped"] = "done"

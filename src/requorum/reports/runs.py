@@ -1,6 +1,7 @@
 """The reports of ``recover``, ``resume``, ``member replace``, ``rollback``, ``runs``, ``cleanup`` and ``fence``."""
 
 from dataclasses import dataclass
+from typing import ClassVar, Literal
 
 from requorum.base.errors import Locked, Refused, RequorumError, UsageError
 from requorum.base.messages.error_codes import ErrorCode
@@ -190,8 +191,10 @@ class Rollback:
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
-class Refusal:
+class Refusal(KeepsCommands):
     """An error in serializable form, for inclusion in a report."""
+
+    _ADVICE_FIELD: ClassVar[Literal["hint"]] = "hint"
 
     code: ErrorCode
     exit_code: int
@@ -202,12 +205,12 @@ class Refusal:
     def of(err: RequorumError | OSError) -> "Refusal":
         """Create a Refusal from an exception."""
         error = err if isinstance(err, RequorumError) else RequorumError(str(err))
-        return Refusal(code=error.code, exit_code=error.exit_code, message=error.message, hint=error.hint)
+        return Refusal(code=error.code, exit_code=error.exit_code, message=error.message, hint=error.advice)
 
     def error(self) -> RequorumError:
         """Convert this refusal back to an exception with the same code, message and hint."""
         kind = {kind.exit_code: kind for kind in (UsageError, Refused, Locked)}.get(self.exit_code, RequorumError)
-        return kind(self.message, hint=self.hint, changed="nothing was changed", code=self.code)
+        return kind(self.message, hint=self.advice, changed="nothing was changed", code=self.code)
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -352,7 +355,7 @@ class FenceRow(KeepsCommands):
     - ``command``: the command that puts the member back in service
     """
 
-    _ADVICE_FIELD = "command"
+    _ADVICE_FIELD: ClassVar[Literal["command"]] = "command"
 
     host: str
     ok: bool

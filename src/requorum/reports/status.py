@@ -1,7 +1,7 @@
 """The report of ``requorum status``, which lists everything that requorum has left on the hosts."""
 
 from dataclasses import dataclass
-from typing import Literal
+from typing import ClassVar, Literal
 
 from requorum.base.messages.hint import KeepsCommands
 from requorum.base.messages.suggestion import Suggestion, on_host, suggest
@@ -38,7 +38,7 @@ class Item(KeepsCommands):
       previews a rollback instead
     """
 
-    _ADVICE_FIELD = "command"
+    _ADVICE_FIELD: ClassVar[Literal["command"]] = "command"
 
     kind: ItemKind
     host: str

@@ -193,7 +193,7 @@ def _beyond_etcd(survey: Survey, findings: Sequence[Finding]) -> Cause | None:
     found = [finding for finding in findings if finding.level != "info"]
     broken = {finding.subject for finding in findings if finding.code in _BREAKS_KUBERNETES}
     cause = _first(_CHAIN, [finding for finding in found if finding.subject in broken])
-    return replace(cause, text=f"{ETCD_IS_FINE}{cause.text}") if cause else None
+    return replace(cause, text=f"{ETCD_IS_FINE}{cause.text}", fix=cause.advice) if cause else None
 
 
 def _measured_obstacle(survey: Survey, findings: Sequence[Finding], about_down: Sequence[Finding]) -> Cause | None:
@@ -202,7 +202,11 @@ def _measured_obstacle(survey: Survey, findings: Sequence[Finding], about_down: 
     hidden_data += [finding for finding in findings if finding.code == "other-unit-has-data"]
     obstacles = [finding for finding in about_down if _prevents_start(finding, survey)]
     # In a container, this is only a warning, because a run corrects the owners itself.
-    obstacles += [replace(finding, code="files-denied") for finding in about_down if finding.name == "wrong-owner"]
+    obstacles += [
+        replace(finding, code="files-denied", fix=finding.advice)
+        for finding in about_down
+        if finding.name == "wrong-owner"
+    ]
     return _first(_MEASURED, [*hidden_data, *obstacles])
 
 
@@ -250,12 +254,14 @@ def _damage_while_serving(survey: Survey) -> Iterator[Finding]:
             continue
         damage = Finding(code="db-contradicted", level="danger", subject=member.name, text=_DB_CONTRADICTS_WAL)
         if member.bad_page:
-            yield replace(damage, code="db-damaged", text=FILE_DAMAGE["db-damaged"])
+            yield replace(damage, code="db-damaged", text=FILE_DAMAGE["db-damaged"], fix=damage.advice)
         elif member.known_log is None:
-            yield replace(damage, code="wal-missing", text=FILE_DAMAGE["wal-missing"])
+            yield replace(damage, code="wal-missing", text=FILE_DAMAGE["wal-missing"], fix=damage.advice)
         elif original := original_of_cut_wal(member):
             evidence = f"etcd cut the WAL short when it started, and kept the original as {original}"
-            yield replace(damage, code="wal-damaged", text=FILE_DAMAGE["wal-damaged"], evidence=evidence)
+            yield replace(
+                damage, code="wal-damaged", text=FILE_DAMAGE["wal-damaged"], evidence=evidence, fix=damage.advice
+            )
         else:
             yield damage
 
@@ -339,7 +345,7 @@ def _scaled_away(intact: Sequence[MemberEvidence], findings: Sequence[Finding]) 
         return None
     names = {member.name for member in intact}
     cause = _first(("start-blocked",), [finding for finding in findings if finding.subject in names])
-    return replace(cause, code="stopped") if cause else None
+    return replace(cause, code="stopped", fix=cause.advice) if cause else None
 
 
 def _dropped(survey: Survey, intact: Sequence[MemberEvidence]) -> Cause | None:
@@ -376,9 +382,11 @@ def _lost_or_damaged(
     lines = [member.ending.last_fatal_line for member in down if member.name in affected and member.ending]
     if cause.code in FILE_DAMAGE:  # the findings give each file and offset
         subject = ", ".join(member.name for member in down if member.name in affected)
-        cause = replace(cause, subject=subject, text=FILE_DAMAGE[cause.code])
+        cause = replace(cause, subject=subject, text=FILE_DAMAGE[cause.code], fix=cause.advice)
     if cause.code == "db-missing":
-        cause = replace(cause, text=_describe_missing_dbs([member for member in down if member.name in affected]))
+        cause = replace(
+            cause, text=_describe_missing_dbs([member for member in down if member.name in affected]), fix=cause.advice
+        )
     return replace(cause, fix=cause.advice, evidence=cause.evidence or next(filter(None, lines), ""))
 
 
@@ -400,7 +408,7 @@ def _without_known_fault(survey: Survey, intact: Sequence[MemberEvidence], findi
     about_intact = [finding for finding in findings if any(finding.subject == member.name for member in intact)]
     if failed := _first(("etcd-failed", "restart-loop"), about_intact):
         evidence = "" if failed.evidence in failed.text else failed.evidence
-        return replace(failed, code="unknown", text=f"{UNKNOWN}{failed.text}", evidence=evidence)
+        return replace(failed, code="unknown", text=f"{UNKNOWN}{failed.text}", evidence=evidence, fix=failed.advice)
     examined = [member for member in intact if state_of(member).state == "down"]
     if stopped := [member for member in examined if not is_running(member)]:
         return _merely_stopped(stopped)

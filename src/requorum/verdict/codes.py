@@ -9,6 +9,7 @@ from dataclasses import dataclass
 from typing import Generic, Literal, TypeVar
 
 from requorum.base.messages.code_tables import codes_of
+from requorum.base.messages.hint import Hint
 
 Code = TypeVar("Code", bound=str, covariant=True)
 
@@ -283,7 +284,7 @@ class Refusal:
 
     code: RefusalCode = ""
     text: str = ""
-    hint: str = ""
+    hint: str | Hint = ""
 
 
 DOUBTS: Mapping[str, str] = {

@@ -149,7 +149,7 @@ def decide(
         refusal_hint=refusal.hint,
         refusal_code=refusal.code,
         rebuild_refusal=rebuild_refusal.text,
-        rebuild_hint=rebuild_refusal.hint,
+        rebuild_hint=str(rebuild_refusal.hint),
         rebuild_refusal_code=rebuild_refusal.code,
         basis=quorum_proof,
         differences=cluster.differences,

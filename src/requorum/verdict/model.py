@@ -2,9 +2,10 @@
 
 from collections.abc import Iterable, Sequence
 from dataclasses import dataclass, field, replace
-from typing import Final, Literal
+from typing import ClassVar, Final, Literal
 
 from requorum.base.messages.hint import KeepsCommands
+from requorum.base.messages.message import Message
 from requorum.survey.evidence.member_state import MemberState
 from requorum.survey.evidence.model import Comparison, DataOrigin, IndexRange, WalSlice, origin_of
 from requorum.survey.evidence.salvage import SalvageSummary
@@ -39,7 +40,7 @@ SNAPSHOT: Final = "snapshot"
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
-class Finding(KeepsCommands):
+class Finding(KeepsCommands, Message):
     """An observation for the operator about the cluster, a host, a member or a file.
 
     - ``text``: the human-readable message. Program logic uses ``code`` instead.
@@ -49,7 +50,7 @@ class Finding(KeepsCommands):
     - ``fix``: what to do, with any commands in backquotes. May be empty.
     """
 
-    _ADVICE_FIELD = "fix"
+    _ADVICE_FIELD: ClassVar[Literal["fix"]] = "fix"
 
     level: Level
     subject: str
@@ -61,13 +62,13 @@ class Finding(KeepsCommands):
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
-class Cause(KeepsCommands):
+class Cause(KeepsCommands, Message):
     """Why members are down, or serve wrong or damaged files.
 
     ``subject`` names them. ``fix`` is empty if nothing must be repaired by hand, so that the next command is the fix.
     """
 
-    _ADVICE_FIELD = "fix"
+    _ADVICE_FIELD: ClassVar[Literal["fix"]] = "fix"
 
     code: CauseCode
     subject: str
@@ -378,7 +379,7 @@ class Verdict(KeepsCommands):
     - ``first_source_by``: the criterion that put the first source above the second, or empty.
     """
 
-    _ADVICE_FIELD = "refusal_hint"
+    _ADVICE_FIELD: ClassVar[Literal["refusal_hint"]] = "refusal_hint"
 
     schema: Literal["requorum/Verdict/v1"] = "requorum/Verdict/v1"
     kind: Outcome

@@ -101,7 +101,7 @@ def obstacles_among(findings: Iterable[Finding]) -> list[Finding]:
 def with_overrides(findings: Iterable[Finding], ignored: Collection[str]) -> tuple[Finding, ...]:
     """Return the findings, with the dangers of the ``ignored`` checks lowered to warnings."""
     return tuple(
-        replace(finding, level="warning")
+        replace(finding, level="warning", fix=finding.advice)
         if finding.level == "danger" and check_of(finding.code) in ignored
         else finding
         for finding in findings
@@ -122,7 +122,10 @@ def with_preparations(findings: Iterable[Finding], members: Iterable[MemberEvide
         member = by_name.get(finding.subject) if finding.level == "danger" else None
         if item := member and changed_by_unit(member, check_of(finding.code)):
             return replace(
-                finding, level="warning", text=f"{finding.text}, unless {item.setting} at {item.where} helps"
+                finding,
+                level="warning",
+                text=f"{finding.text}, unless {item.setting} at {item.where} helps",
+                fix=finding.advice,
             )
         return finding
 

@@ -8,31 +8,56 @@ from typing import TYPE_CHECKING, ClassVar
 if TYPE_CHECKING:
     from requorum.base.messages.suggestion import Suggestion
 
+    _Text = object
+else:
+    _Text = str
 
-class Hint(str):  # noqa: SLOT000 (a str cannot have a slot for ``commands``)
+
+class Hint(_Text):
     """Text and commands in reading order, as in ``Hint("run ", suggest("resume", run), " to continue")``.
 
     Each command is printed in backticks and kept in ``commands``. ``first`` is a safer command to list before them.
-    Nesting, ``+`` and :func:`join_hints` keep the commands; an f-string or ``str.join`` keeps only the text.
+    Nesting, ``+`` and :func:`join_hints` keep the commands. Use ``text`` where only the text is wanted.
+
+    A Hint is a ``str`` at run time, but not to mypy, which therefore rejects it in ``str.join`` and wherever else plain
+    text is declared. ``release/mypy_plugin.py`` also rejects it in an f-string.
     """
 
     commands: tuple[Suggestion, ...]
 
-    def __new__(cls, *parts: str | Suggestion, first: Suggestion | None = None) -> Hint:  # noqa: PYI034 (Python 3.8 lacks Self)
+    def __new__(cls, *parts: str | Hint | Suggestion, first: Suggestion | None = None) -> Hint:  # noqa: PYI034 (Python 3.8 lacks Self)
         text = ""
         commands = [first] if first else []
         for part in parts:
-            if isinstance(part, str):
-                text += str(part)
-                commands += part.commands if isinstance(part, Hint) else ()
+            if isinstance(part, Hint):
+                text += part.text
+                commands += part.commands
+            elif isinstance(part, str):
+                text += part
             else:
                 text += f"`{part.command}`"
                 commands.append(part)
-        hint = super().__new__(cls, text)
+        hint: Hint = str.__new__(cls, text)  # type: ignore[type-var]
         hint.commands = tuple(dict.fromkeys(commands))
         return hint
 
-    def __add__(self, other: str) -> Hint:
+    @staticmethod
+    def of(text: str, commands: Iterable[Suggestion]) -> Hint:
+        """Return a hint whose text already names its commands, such as a reworded one."""
+        hint = Hint(text)
+        hint.commands = tuple(dict.fromkeys(commands))
+        return hint
+
+    @property
+    def text(self) -> str:
+        """The text alone, for a place that cannot keep the commands."""
+        return str(self)
+
+    if TYPE_CHECKING:
+
+        def __len__(self) -> int: ...
+
+    def __add__(self, other: str | Hint) -> Hint:
         return Hint(self, other)
 
     def __radd__(self, other: str) -> Hint:
@@ -47,13 +72,13 @@ class KeepsCommands:
     """
 
     __slots__ = ("_advice",)
-    _ADVICE_FIELD: ClassVar[str]
+    _ADVICE_FIELD: ClassVar[str]  # a subclass declares it as a Literal, which tells mypy the field
 
     def __post_init__(self) -> None:
         given = getattr(self, self._ADVICE_FIELD)
         if isinstance(given, Hint):
             object.__setattr__(self, "_advice", given)
-            object.__setattr__(self, self._ADVICE_FIELD, str(given))
+            object.__setattr__(self, self._ADVICE_FIELD, given.text)
 
     @property
     def advice(self) -> Hint:
@@ -61,7 +86,7 @@ class KeepsCommands:
         return Hint(getattr(self, "_advice", getattr(self, self._ADVICE_FIELD)))
 
 
-def join_hints(parts: Iterable[str | Suggestion], separator: str = "; ") -> Hint:
+def join_hints(parts: Iterable[str | Hint | Suggestion], separator: str = "; ") -> Hint:
     """Join the parts that are not empty, and keep their commands."""
     joined = Hint()
     for part in parts:

@@ -3,18 +3,22 @@
 import dataclasses
 import inspect
 from collections.abc import Iterable
-from typing import TYPE_CHECKING, Any, ClassVar, TypeVar
+from typing import TYPE_CHECKING, Any, ClassVar, Literal, TypeVar
 
+from requorum.base.messages.hint import KeepsCommands
+from requorum.base.messages.message import Message
 from requorum.base.messages.warning_codes import WarningCode
 
 
 @dataclasses.dataclass(frozen=True, slots=True, kw_only=True)
-class Reason:
+class Reason(KeepsCommands, Message):
     """A warning with a stable code.
 
     - ``subject``: the member, host or cluster that the warning is about, if any.
-    - ``text``: the message, for display only.
+    - ``text``: the message, for display only. It may be given as a ``Hint``.
     """
+
+    _ADVICE_FIELD: ClassVar[Literal["text"]] = "text"
 
     code: WarningCode
     subject: str = ""

@@ -106,7 +106,7 @@ def _print_report(report: BackupArchive, output: str) -> None:
     for shipped in report.stores:
         if error := shipped.error:
             message = f"cannot archive {report.cluster} in {shipped.store}: {error.message.removeprefix(f'{shipped.store}: ')}"
-            failures.print_error(error.code, message, "what is already archived is unchanged", error.hint)
+            failures.print_error(error.code, message, "what is already archived is unchanged", error.advice)
         elif not options.is_machine_readable(output):
             console.print_lines(*_describe(report.cluster, shipped))
     for text in report.warnings:

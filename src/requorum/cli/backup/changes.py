@@ -170,7 +170,7 @@ def _run(
     if messages := [*notes, *(f"warning: {text}" for text in warnings)]:
         console.print_lines(*messages, err=True)
     if fatal:
-        raise errors.RequorumError(fatal.problem, code="store-failed", hint=fatal.hint)
+        raise errors.RequorumError(fatal.problem, code="store-failed", hint=fatal.advice)
     return errors.DONE_WITH_WARNINGS if warnings else errors.DONE
 
 

@@ -52,7 +52,7 @@ def _print_report(report: BackupCreate, output: str) -> None:
         console.print_lines(f"warning: {text}", err=True)
     if error := report.error:
         changed = f"{report.id} was stored, and is marked as damaged" if report.id else ""
-        failures.print_error(error.code, f"cannot back up {report.cluster}: {error.message}", changed, error.hint)
+        failures.print_error(error.code, f"cannot back up {report.cluster}: {error.message}", changed, error.advice)
 
 
 def _describe(report: BackupCreate) -> list[str]:

@@ -38,7 +38,7 @@ def probe(where: HostSelection, stores: tuple[str, ...], output: str) -> int:
             render.print_data(report, output)
         for store in report.stores:
             if store.problem:
-                failures.print_error("store-failed", store.problem, "", store.hint)
+                failures.print_error("store-failed", store.problem, "", store.advice)
             elif not options.is_machine_readable(output):
                 console.print_lines(f"{store.store} can be written")
             if store.empty:

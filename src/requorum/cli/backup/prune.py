@@ -152,8 +152,8 @@ def _conclude(results: Sequence[PrunedStore]) -> int:
     for warning in warnings:
         screen.print(console.styled(("warning: ", "yellow"), warning))
     if fatal and fatal.state == "refused":
-        raise errors.Refused(fatal.problem, code="prune-unsafe", hint=fatal.hint, changed="nothing was deleted")
+        raise errors.Refused(fatal.problem, code="prune-unsafe", hint=fatal.advice, changed="nothing was deleted")
     if fatal:
         changed = "the store confirmed no deletion" if fatal.backups else "nothing was deleted"
-        raise errors.RequorumError(fatal.problem, code="store-failed", hint=fatal.hint, changed=changed)
+        raise errors.RequorumError(fatal.problem, code="store-failed", hint=fatal.advice, changed=changed)
     return errors.DONE_WITH_WARNINGS if warnings else errors.DONE

@@ -88,7 +88,7 @@ def verify(
         failures = [failure for failure in failures if not isinstance(failure, errors.UsageError)]
     if failures := [*(operation.failure_of(report) for report in reports if not report.passed), *failures]:
         for failure in failures:
-            print_error(failure.code, failure.message, failure.changed, failure.hint)
+            print_error(failure.code, failure.message, failure.changed, failure.advice)
         return failures[0].exit_code
     unchecked = any(copy.result == "not-checked" for report in reports for copy in report.copies)
     return errors.DONE_WITH_WARNINGS if unchecked or any(report.warnings for report in reports) else errors.DONE

@@ -95,7 +95,7 @@ def init(where: HostSelection, cluster: str, save: Path) -> int:
         from_tree(yaml_tree.parse_native(text), save)
     except UsageError as err:
         raise UsageError(
-            f"the new inventory would be invalid: {err.message}", hint=err.hint, changed="nothing was written"
+            f"the new inventory would be invalid: {err.message}", hint=err.advice, changed="nothing was written"
         ) from err
     if not files.create_exclusively(save.absolute(), text.encode()):
         raise UsageError(f"{save} already exists")

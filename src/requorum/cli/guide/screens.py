@@ -52,7 +52,11 @@ def print_proposal(where: HostSelection, look: Look, action: Action, used_rows: 
     is_blocker = isinstance(action, Fix) and action.problem == now.verdict.summary
     overview = guided.Overview(
         survey=look.judged.survey,
-        verdict=replace(now.verdict, cause=guided.cause_for_command(cause) if isinstance(action, Run) else cause),
+        verdict=replace(
+            now.verdict,
+            cause=guided.cause_for_command(cause) if isinstance(action, Run) else cause,
+            refusal_hint=now.verdict.advice,
+        ),
         named=named,
         kept=_describe_kept(where, look, named) if is_recovery else "",
         to_fix=action.findings if isinstance(action, Fix) else (),
@@ -89,7 +93,7 @@ def _has_own_fix(action: Action, look: Look) -> bool:
         return False
     # The cause's fix is a command that has just run, without repairing everything.
     was_tried = cause.code in node.WRITTEN_AGAIN and look.now.answers.last == ("regenerate",)
-    return bool(action.findings) or cause.fix in action.remedy or was_tried
+    return bool(action.findings) or cause.fix in str(action.remedy) or was_tried
 
 
 def _named_source(look: Look, action: Action) -> Source | None:
@@ -163,4 +167,4 @@ def _print_fix(screen: console.Screen, look: Look, fix: Fix) -> None:
         screen.print(console.styled(("blocked: ", "yellow"), fix.problem))
     if fix.refusal and fix.refusal.exit_code == errors.StoppedMidway.exit_code and fix.refusal.changed:
         screen.print(*f"changed: {fix.refusal.changed}".split("\n"), sep="\n")
-    guided.print_fix_texts(screen, [fix.remedy])
+    guided.print_fix_texts(screen, [str(fix.remedy)])

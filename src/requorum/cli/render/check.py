@@ -82,7 +82,9 @@ def describe_restore(estimate: RestoreEstimate) -> str:
 
 def _print_findings(findings: Sequence[Finding], accepted: Sequence[Accepted]) -> None:
     named = [
-        replace(item, text=f"{item.text} [{item.name}]") if item.name and item.level == "warning" else item
+        replace(item, text=f"{item.text} [{item.name}]", fix=item.advice)
+        if item.name and item.level == "warning"
+        else item
         for item in findings
     ]
     if console.console().is_terminal:  # the top of a long report scrolls away

@@ -73,7 +73,9 @@ def generalize_paths(survey: Survey, findings: Sequence[Finding]) -> list[Findin
         return finding.text
 
     return [
-        replace(finding, text=generic_text(finding)) if len({other.text for other in group}) > 1 else finding
+        replace(finding, text=generic_text(finding), fix=finding.advice)
+        if len({other.text for other in group}) > 1
+        else finding
         for group in _group_by(findings, generic_text)
         for finding in group
     ]
@@ -112,7 +114,7 @@ def one_per_member(damage: Iterable[Finding], states: Mapping[str, str]) -> list
         text = states[group[0].subject]
         if any(finding.code == "wal-truncated" for finding in group):
             text += "; the last WAL entries may be missing"
-        merged.append(replace(group[0], text=text))
+        merged.append(replace(group[0], text=text, fix=group[0].advice))
     return merged
 
 
@@ -127,7 +129,9 @@ def shorten(findings: Sequence[Finding], *, only_routine: bool = False) -> list[
         description = "" if first.code in _BROAD_CODES else FINDINGS.get(first.code, "").removesuffix(".")
         eligible = not is_essential(first) and (not only_routine or first.code in ROUTINE_CODES)
         if eligible and 0 < len(description) < sum(map(len, texts)):
-            shortened += [replace(finding, text=description[0].lower() + description[1:]) for finding in group]
+            shortened += [
+                replace(finding, text=description[0].lower() + description[1:], fix=finding.advice) for finding in group
+            ]
         else:
             shortened += group
     return shortened

@@ -263,7 +263,11 @@ def _print_recovery(screen: console.Screen, overview: Overview) -> None:
         screen.print(console.styled("state: ", (verdict.summary, "bold")))
     is_new = shown.is_new("verdict", (headline.description, headline.loss))
     if is_new:
-        screen.print(verdict_line(replace(verdict, kind=model.REBUILD) if overview.named else verdict))
+        screen.print(
+            verdict_line(
+                replace(verdict, kind=model.REBUILD, refusal_hint=verdict.advice) if overview.named else verdict
+            )
+        )
         screen.print(f"  summary: {headline.description}")
     if overview.kept and (shown.is_new("kept", overview.kept.partition(";")[0]) or is_new):
         screen.print(console.styled("  keeps: ", (overview.kept, "bold")))

@@ -56,7 +56,9 @@ def print_plan(proposal: PlanReport, *, wide: bool = False, explain: bool = Fals
     question_rows = _rows_to_question(screen, proposal) if brief else 0
     scrolls_off = print_verdict(
         proposal.survey,
-        replace(proposal.verdict, refusal="") if chosen_source else proposal.verdict,  # the choice has overcome it
+        replace(proposal.verdict, refusal="", refusal_hint=proposal.verdict.advice)
+        if chosen_source
+        else proposal.verdict,  # the choice has overcome it
         wide=wide,
         explain=detailed,
         excluded_rules=not commands,
@@ -98,7 +100,11 @@ def _print_guided_plan(screen: console.Screen, proposal: PlanReport) -> None:
     if plan.kind == "replace member":  # its quick survey shows less than the guide's did
         guided.print_dangers(screen, proposal.verdict.findings)
     else:
-        verdict = replace(proposal.verdict, cause=guided.cause_for_command(proposal.verdict.cause))
+        verdict = replace(
+            proposal.verdict,
+            cause=guided.cause_for_command(proposal.verdict.cause),
+            refusal_hint=proposal.verdict.advice,
+        )
         overview = guided.Overview(survey=proposal.survey, verdict=verdict)
         kept = describe_kept(proposal.kept) if proposal.kept else ""
         guided.print_overview(screen, replace(overview, named=plan.source if plan.named else None, kept=kept))

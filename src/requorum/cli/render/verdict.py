@@ -243,7 +243,7 @@ class _VerdictPage:
         elif self.command.startswith(item.command) and not self.verdict.refusal:
             advice = "finish the run with the command on the line labeled 'next'"
         else:
-            advice = f"finish the run with `{item.command}`"
+            advice = f"finish the run with `{item.advice.text}`"
         if danger and item.rollback_preview:
             advice += f", or put the data back with `requorum rollback {quote(item.run)}`"
         label = ("danger: ", finding_groups.LEVEL_STYLES["danger"]) if danger else "unfinished: "

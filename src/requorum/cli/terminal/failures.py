@@ -28,7 +28,13 @@ def print_failure(err: RequorumError) -> None:
 
 
 def print_error(
-    code: ErrorCode, message: str, changed: str, hint: str, steps: Sequence[Suggestion] = (), *, refused: bool = False
+    code: ErrorCode,
+    message: str,
+    changed: str,
+    hint: str | Hint,
+    steps: Sequence[Suggestion] = (),
+    *,
+    refused: bool = False,
 ) -> None:
     """Print what failed, what changed and what to do next to standard error. ``steps`` come before those in the hint."""
     from requorum.cli.terminal import console  # imported late to keep --help and --version fast
@@ -53,30 +59,32 @@ def print_error(
         console.console(err=True).print(console.styled(("next:", "bold cyan"), f" {step.line}"), soft_wrap=True)
 
 
-def without_repeats(hint: str, message: str) -> str:
+def without_repeats(hint: str | Hint, message: str) -> str:
     """Return a hint without the reasons in parentheses that ``message`` already gives.
 
     Several errors share a hint, which quotes its reason because only some of their messages do. A message may put other
     words between a reason's subject and its text, so the two are looked for separately.
     """
 
+    text = str(hint)
+
     def is_stated(reason: str) -> bool:
         return all(part in message for part in reason.split(": "))
 
     def shorten(aside: re.Match[str]) -> str:
-        is_in_command = hint.count("`", 0, aside.start()) % 2 == 1
+        is_in_command = text.count("`", 0, aside.start()) % 2 == 1
         if is_in_command or len(aside[1].split()) < _MIN_REPEATED_WORDS:
             return aside[0]
         return "" if all(map(is_stated, aside[1].split("; "))) else aside[0]
 
-    return _ASIDE.sub(shorten, str(hint))
+    return _ASIDE.sub(shorten, text)
 
 
-def _commands_in(hint: str) -> list[Suggestion]:
+def _commands_in(hint: str | Hint) -> list[Suggestion]:
     """Return the commands that a hint carries as values, and those that only its text names."""
     values = Hint(hint).commands
     by_argv = {value.argv: value for value in reversed(values)}
-    marked = list(current_call.marked_in(hint))
+    marked = list(current_call.marked_in(str(hint)))
     if all(item.argv in by_argv for item in marked):
         return list(values)
     # Follow the text, so that no value overtakes a harmless command that the hint names before it.

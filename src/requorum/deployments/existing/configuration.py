@@ -48,7 +48,7 @@ def read(host: Connection, container: Container, start: Start) -> MemberConfig:
         listen_urls=config.listen_urls if container.host_network else (),
         ca=config.ca or (_kolla_authority(host, start) if config.cert else ""),
         hazards=tuple(
-            replace(hazard, remedy=hazard.remedy + recreate) if hazard.refuses and hazard.where == title else hazard
+            replace(hazard, remedy=hazard.advice + recreate) if hazard.refuses and hazard.where == title else hazard
             for hazard in config.hazards
         ),
     )

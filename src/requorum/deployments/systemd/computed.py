@@ -140,7 +140,7 @@ def _notes(deployment: SystemdDeployment, file: str, what: str, missing: list[st
     observed = deployment.observed
     if missing or observed is None:
         effect = f"the value of {', '.join(missing)} is computed, and no running etcd or journal entry shows it"
-        remedy = "give etcd a literal value in the unit or in a shell script"
+        remedy: str | Hint = "give etcd a literal value in the unit or in a shell script"
     elif observed.changed:
         effect = f"requorum read this from {_SOURCES[observed.source]}, but {observed.changed} has changed since"
         command = join(["systemctl", "restart", "--no-block", deployment.unit])

@@ -312,7 +312,7 @@ def _skipped_file_hazard(err: envfile.Rejected) -> Hazard:
         setting=err.problem,
         where=err.location,
         effect="systemd skips the whole file, so none of its settings reach etcd",
-        remedy=err.hint,
+        remedy=err.advice,
         level="warning",
     )
 

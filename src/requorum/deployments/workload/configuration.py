@@ -154,7 +154,8 @@ def _hazards(host: HelperConnection, launch: Launch, config: MemberConfig) -> It
     for name, is_certain in find_missing(host).items():
         if is_certain:
             effect = "it is missing or incomplete, so the member's pod cannot start again"
-            yield replace(hazard("secret-missing", name, effect, "create it again", "danger"), refuses=True)
+            missing = hazard("secret-missing", name, effect, "create it again", "danger")
+            yield replace(missing, refuses=True, remedy=missing.advice)
         else:
             effect = "it is missing or empty; without it, the member's pod cannot start again"
             yield hazard("secret-missing", name, effect, "check that it exists", "warning")

@@ -141,9 +141,9 @@ def _digest(content: bytes) -> str:
     return f"sha256:{hashlib.sha256(content).hexdigest()}"
 
 
-def _decode(content: bytes, kind: type[T], label: str, hint: str) -> T:
+def _decode(content: bytes, kind: type[T], label: str, hint: str | Hint) -> T:
     try:
         return codec.decode(content, kind)
     except UsageError as err:
-        hint = f"if a later version of requorum wrote the record, use that version; otherwise, {hint}"
+        hint = Hint("if a later version of requorum wrote the record, use that version; otherwise, ", hint)
         raise UsageError(f"cannot read {label}: {err.message}", hint=hint) from err

@@ -17,6 +17,7 @@ SENT = (
     "base/messages/code_tables.py",
     "base/messages/error_codes.py",
     "base/messages/hint.py",
+    "base/messages/message.py",
     "base/runtime/__init__.py",
     "base/runtime/polling.py",
     "base/shell/__init__.py",

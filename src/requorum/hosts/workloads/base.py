@@ -9,6 +9,7 @@ from collections.abc import Iterable, Mapping, Sequence
 from dataclasses import dataclass, field
 from typing import Protocol
 
+from requorum.base.messages.hint import Hint
 from requorum.hosts.ssh.client import Session
 from requorum.hosts.system import helper
 from requorum.hosts.system.ending import Ending
@@ -153,7 +154,7 @@ class Obstacle:
     """A reason not to take a workload over, and what removes it. Some only keep the member from starting again."""
 
     text: str
-    remedy: str
+    remedy: str | Hint
     blocks_fence: bool = True
     is_controller: bool = False
 

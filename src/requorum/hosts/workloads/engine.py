@@ -129,7 +129,7 @@ def list_all(host: RemoteConnection | None, program: str = "") -> list[tuple[str
         except Unreachable as err:
             failures.append(err)
     if len(failures) == (1 if program else len(ENGINES)):
-        raise Unreachable("; ".join(dict.fromkeys(err.message for err in failures)), hint=failures[0].hint)
+        raise Unreachable("; ".join(dict.fromkeys(err.message for err in failures)), hint=failures[0].advice)
     return found
 
 

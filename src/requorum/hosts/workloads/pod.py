@@ -275,7 +275,7 @@ class PodWorkload:
             found.append(Obstacle(text, self._roll_back_hint(), blocks_fence=False))
         return found
 
-    def _roll_back_hint(self) -> str:
+    def _roll_back_hint(self) -> Hint:
         annotations = self._read(fresh=False)[0]["metadata"].get("annotations", {})
         command = self._kubectl.command("rollout", "undo", f"statefulset/{self._set.name}")
         if release := annotations.get("meta.helm.sh/release-name"):

@@ -118,7 +118,9 @@ def evaluate(
     lacks_volume = any(finding.name == "no-volume" for finding in findings)
     if lacks_volume:
         caution = ". Move the data to a volume before any upgrade"
-        findings = [replace(it, text=it.text + caution) if it.name == "known-faults" else it for it in findings]
+        findings = [
+            replace(it, text=it.text + caution, fix=it.advice) if it.name == "known-faults" else it for it in findings
+        ]
     if (bootstrapping := bootstrapping_members(survey)) and not lacks_volume:
         is_fixed = any(traits_of(member.known_deployment).fixed_settings for member in bootstrapping)
         place = advice_for(bootstrapping[0], survey).settings_in or "the script or tool that starts etcd" * is_fixed

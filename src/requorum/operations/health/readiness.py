@@ -4,6 +4,7 @@ from collections.abc import Iterator, Sequence
 from dataclasses import replace
 from typing import Literal
 
+from requorum.base.messages.hint import Hint
 from requorum.base.messages.phrases import format_count
 from requorum.plans.choices import Exclusions
 from requorum.reports.backup_freshness import BackupFreshness
@@ -68,7 +69,7 @@ CheckResult = tuple[CheckName, Level, str]
 def setup_problem(member: MemberEvidence) -> str:
     """Return why the member's configuration, deployment or layout is unknown or unsupported, or an empty string."""
     if managed := refusals.distribution_refusal([member]):
-        return f"{managed.text}; {managed.hint}"
+        return f"{managed.text}; {Hint(managed.hint).text}"
     unknown = [part for part in (member.config, member.deployment, member.place) if isinstance(part, Unknown)]
     return (
         unknown[0].unknown or "cannot inspect the member's configuration, deployment or disk layout" if unknown else ""
@@ -129,7 +130,7 @@ def start_obstacles(verdict: Verdict) -> list[Finding]:
     """Return the failed start checks, on which a run refuses. Some have a readiness check of their own."""
     reported = ("mount", "space", "certificate-dates")
     return [
-        replace(finding, name=check_of(finding.code))
+        replace(finding, name=check_of(finding.code), fix=finding.advice)
         for finding in obstacles_among(verdict.findings)
         if check_of(finding.code) not in reported
     ]

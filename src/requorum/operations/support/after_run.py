@@ -54,11 +54,11 @@ def back_up(
         report = interfaces.backups.back_up(plan, inventory, at, failed, at_once=at_once)
     except (RequorumError, OSError, KeyboardInterrupt) as err:
         error = err if isinstance(err, RequorumError) else RequorumError(str(err) or "interrupted")
-        failure = BackupFailure(code=error.code, message=error.message, hint=error.hint, exit_code=error.exit_code)
+        failure = BackupFailure(code=error.code, message=error.message, hint=error.advice, exit_code=error.exit_code)
         report = BackupCreate(cluster=inventory.backup_name, state="failed", error=failure)
     if report.error:
         command = shellwords.requorum("backup", "create")
-        remedy = f"{report.error.hint or 'fix that first, for example by mounting the store'}, and then run `{command}`"
+        remedy = f"{report.error.advice.text or 'fix that first, for example by mounting the store'}, and then run `{command}`"
         at.tell(f"warning: the cluster is running, but its backup failed: {report.error.message}; {remedy}")
     else:
         at.tell(f"backed up the cluster as {report.cluster}/{report.id}")

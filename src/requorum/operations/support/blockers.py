@@ -148,11 +148,11 @@ class Blockers:
             what=description,
             age_seconds=run_age(run),
             command=self.finishing(run),
-            rollback_preview=f"{self.typed('rollback', *words[1:])} --dry-run" if resumes else "",
+            rollback_preview=f"{self.typed('rollback', *words[1:]).text} --dry-run" if resumes else "",
             live=self.is_live(run),
         )
 
-    def finishing(self, run: str) -> str:
+    def finishing(self, run: str) -> str | Hint:
         """Return the command that the operator should use to resolve an interrupted run, such as ``requorum resume``.
 
         Return an empty string if a requorum process is still executing the run.
@@ -208,7 +208,7 @@ class Blockers:
         later = {stored.run for _, stored in self.kept_runs() if stored.run > run and not is_power_run(stored.run)}
         return any(self.standing(other).state == journal.FINISHED for other in later)
 
-    def releasing(self, run: str, host: str, *, etcd_fenced: bool = False) -> str:
+    def releasing(self, run: str, host: str, *, etcd_fenced: bool = False) -> str | Hint:
         """Return the command that clears a run's fences and lock from a host and unpins its container images.
 
         Set ``etcd_fenced`` if the run has fenced etcd on that host. The result is empty while the run is in progress.
@@ -254,14 +254,14 @@ class Blockers:
                 return lock.run
         return run
 
-    def way_back(self, member: str) -> str:
+    def way_back(self, member: str) -> str | Hint:
         """Return the command that puts a member back in service."""
         return self.typed(*(word for word in next_step.for_member(self._facts(), member).args if word != "--"))
 
     def _all_reachable(self) -> bool:
         return not self.verdict.unsurveyed and all(member.reachable for member in self.survey.members)
 
-    def typed(self, *words: str) -> str:
+    def typed(self, *words: str) -> Hint:
         """Return a requorum command line with the arguments ``words``, followed by the host selection options."""
         options = [*self.options]
         if "--cluster" in words and "--cluster" in options:

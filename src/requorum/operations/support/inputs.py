@@ -11,6 +11,7 @@ from typing import TypeVar, cast
 
 from requorum.base import interfaces
 from requorum.base.errors import Refused, RequorumError, UsageError
+from requorum.base.messages.hint import Hint
 from requorum.base.messages.long_lists import abridged
 from requorum.base.messages.reasons import Reason
 from requorum.hosts.location import Location, parse_location
@@ -66,7 +67,8 @@ def open_inputs(where: HostSelection | None, identities: Sequence[Path] = ()) ->
         try:
             yield inputs
         except RequorumError as err:
-            err.message, err.hint = files.as_given(err.message), files.as_given(err.hint)
+            commands = [replace(it, argv=tuple(map(files.as_given, it.argv))) for it in err.advice.commands]
+            err.message, err.hint = files.as_given(err.message), Hint.of(files.as_given(err.advice.text), commands)
             raise
         inputs.report_unused_options()
 

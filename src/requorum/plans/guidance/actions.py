@@ -12,6 +12,7 @@ from functools import cached_property
 from typing import Any, Literal
 
 from requorum.base.errors import RequorumError
+from requorum.base.messages.hint import Hint
 from requorum.base.messages.suggestion import Suggestion
 from requorum.inventory.inventory import Inventory
 from requorum.plans import names
@@ -236,7 +237,7 @@ class Fix:
     command: Suggestion
     findings: tuple[Finding, ...] = ()
     problem: str = ""
-    remedy: str = ""
+    remedy: str | Hint = ""
     done: Answers
     ways: tuple[Way, ...] = ()
     optional: bool = False

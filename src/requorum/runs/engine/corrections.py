@@ -72,7 +72,7 @@ def _read(context: Context, member: PlanMember) -> Correction | None:
     return Correction(config=config, deployment=deployment)
 
 
-def _hint(plan: Plan, *, verified: bool) -> str:
+def _hint(plan: Plan, *, verified: bool) -> Hint:
     resume = Hint("undo that edit and run ", suggest("resume", plan.run).blocked())
     if verified:  # a rollback would set the clients' writes aside
         return Hint(resume, "; make the edit again after the run has finished")

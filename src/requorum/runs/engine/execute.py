@@ -285,7 +285,7 @@ def _phase_error(context: Context, phase: Phase, failures: list[tuple[Step, Exce
         f"{step.who or 'the cluster'}: {error_text(err).removeprefix(f'{step.who}: ')}" for step, err in failures
     )
     details = "; ".join([details, *unreachable.values()])
-    hints = dict.fromkeys(err.advice for _, err in failures if isinstance(err, RequorumError) and err.hint)
+    hints = dict.fromkeys(err.advice for _, err in failures if isinstance(err, RequorumError) and err.advice)
     return StoppedMidway(
         f"the run stopped at '{phase.title}': {details}",
         changed=f"{engine_hints.describe_changes(journal)}\nRunbook for the remaining steps: {_save_remaining_runbook(journal)}",
@@ -337,7 +337,7 @@ def _lock_error(
 ) -> RequorumError:
     """Return the error for a run that could not lock its members."""
     if isinstance(err, Unreachable):
-        next_step = (
+        next_step: str | Hint = (
             engine_hints.hint_before_changes(context.plan, unavailable)
             if context.fresh
             else engine_hints.hint(context.journal, unavailable)

@@ -137,7 +137,7 @@ def skip_blocker(journal: Journal, hosts: Collection[str]) -> str:
     return skip_host.skip_blocker(plan, hosts, moved=moved, established=had_leader)
 
 
-def hint_after_promotion(journal: Journal, unavailable: Collection[str] = ()) -> str:
+def hint_after_promotion(journal: Journal, unavailable: Collection[str] = ()) -> str | Hint:
     """Return the hint for a replacement that cannot be rolled back because the new member is already a voter."""
     resume = suggest("resume", journal.plan.run)
     if not unavailable:
@@ -152,7 +152,7 @@ def hint_after_promotion(journal: Journal, unavailable: Collection[str] = ()) ->
     return Hint(resume_later, "; otherwise, run ", resume.with_options(*flags), " to continue with the other hosts")
 
 
-def hint_before_changes(plan: Plan, unavailable: Collection[str]) -> str:
+def hint_before_changes(plan: Plan, unavailable: Collection[str]) -> str | Hint:
     """Return the hint to show if hosts become unavailable before a run has changed anything.
 
     Return an empty string for a recovery that cannot continue without those hosts.
@@ -172,7 +172,7 @@ def hint_before_changes(plan: Plan, unavailable: Collection[str]) -> str:
     )
 
 
-def hint(journal: Journal, unavailable: Collection[str] = (), unwritable: Collection[str] = ()) -> str:
+def hint(journal: Journal, unavailable: Collection[str] = (), unwritable: Collection[str] = ()) -> str | Hint:
     """Return a hint that lists the commands that work in the run's current state.
 
     ``unavailable`` lists the hosts that have failed. ``unwritable`` is the subset that responds but cannot write to
@@ -264,7 +264,7 @@ def hint(journal: Journal, unavailable: Collection[str] = (), unwritable: Collec
     return Hint(resume_later, "; otherwise, run ", partial_rollback)
 
 
-def _power_hint(journal: Journal, unavailable: Collection[str]) -> str:
+def _power_hint(journal: Journal, unavailable: Collection[str]) -> Hint:
     run = journal.plan.run
     if journal.state:
         return Hint(

@@ -139,7 +139,7 @@ def _starting_over(plan: Plan) -> Iterator[None]:
             hint = _resume(plan, "fix the problem")
             raise Refused(err.message, code=err.code, changed=_unchanged(plan), hint=hint) from err
         # Only a safety check's own advice applies to the new restore.
-        advice = Hint("For that restore, ", err.advice) if isinstance(err, Refused) and err.hint else ""
+        advice = Hint("For that restore, ", err.advice) if isinstance(err, Refused) and err.advice else ""
         staged = staged_early.staged_note(plan) if stages_early(plan) else ""
         raise Refused(
             f"the restore cannot continue: {err.message}",
@@ -161,7 +161,7 @@ def _resuming(plan: Plan) -> Iterator[None]:
         raise Refused(err.message, code="start-blocked", changed=_unchanged(plan), hint=hint) from err
 
 
-def _resume(plan: Plan, fix: str) -> Hint:
+def _resume(plan: Plan, fix: str | Hint) -> Hint:
     resume, rollback = suggest("resume", plan.run).blocked(), suggest("rollback", plan.run)
     return Hint(fix, "; then run ", resume, ". Otherwise, run ", rollback, " to release the locks")
 

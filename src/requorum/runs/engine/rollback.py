@@ -155,7 +155,7 @@ def _skip_host(skipped: dict[str, str], host: str, err: Exception) -> None:
 
 
 def _error_with_hint(err: Exception) -> str:
-    hint = err.hint if isinstance(err, RequorumError) else ""
+    hint = err.advice.text if isinstance(err, RequorumError) else ""
     return execute.error_text(err) + (f" ({hint})" if hint else "")
 
 

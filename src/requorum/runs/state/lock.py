@@ -302,7 +302,7 @@ def _require_holder_dead(lock: dict[str, Any], run: str, *, take_over: bool, com
         )
 
 
-def _unlock_hint(host: Connection, member: PlanMember, run: str) -> str:
+def _unlock_hint(host: Connection, member: PlanMember, run: str) -> Hint:
     """Return a hint for clearing the lock that ``run`` holds on a member."""
     if not (journal.is_run_name(run) and host.call(files.check_exists, path_of(member).with_name(run) / "plan.json")):
         resume = suggest("resume", run, "-i", "INVENTORY").with_blank("INVENTORY")

@@ -81,7 +81,7 @@ def _no_majority_error(
         (report.host, Path(report.layout.work, plan.run, "journal.jsonl")) for report in agreeing if report.layout
     ]
     if not errors and any(connections[host].call(files.read_size_or_zero, path) for host, path in journal_paths):
-        hint = (
+        hint: str | Hint = (
             "the run may have been cleaned up while these hosts were down; use `requorum status` to see what "
             "is left and how to remove it"
         )

@@ -7,6 +7,7 @@ from collections.abc import Sequence
 from typing import Any
 
 from requorum.base.errors import RequorumError, Unreachable
+from requorum.base.messages.hint import Hint, join_hints
 from requorum.base.runtime.polling import attempts
 from requorum.base.shell import shellwords
 from requorum.etcd import output
@@ -34,7 +35,7 @@ _REFUSALS = output.LEARNER_BEHIND, output.NOT_A_LEARNER, output.UNHEALTHY_CLUSTE
 class QuorumLost(RequorumError):
     """The remaining members have lost quorum. ``hosts`` lists the hosts of the members that are down."""
 
-    def __init__(self, message: str, hosts: Sequence[str], hint: str) -> None:
+    def __init__(self, message: str, hosts: Sequence[str], hint: str | Hint) -> None:
         super().__init__(message, hint=hint)
         self.hosts = tuple(hosts)
 
@@ -52,7 +53,7 @@ def require_quorum(context: Context, members: Sequence[PlanMember]) -> None:
     raise QuorumLost(
         f"the cluster has lost quorum: {'; '.join(err.message for err in errors.values())}",
         [member.host for member in down],
-        "; ".join(dict.fromkeys(hint for member in down if (hint := errors[member.name].hint))),
+        join_hints(dict.fromkeys(errors[member.name].advice for member in down)),
     )
 
 

@@ -48,7 +48,7 @@ def _or_fence() -> Hint:
     return Hint("; if that fails in the same way, stop the cluster first with ", fence)
 
 
-def after_fence(plan: Plan, otherwise: str = "") -> Hint:
+def after_fence(plan: Plan, otherwise: str | Hint = "") -> Hint:
     """Return what to do if the fenced disks do not confirm the staged data. ``otherwise`` is a second choice."""
     again = Hint(start_again(plan), ", and then ", plan.fresh_start.when(_NEXT), _or_fence())
     return join_hints([again, otherwise, staged_note(plan)], ". ")

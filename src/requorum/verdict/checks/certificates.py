@@ -4,6 +4,7 @@ from collections.abc import Iterator, Mapping, Sequence
 from dataclasses import replace
 from datetime import UTC, datetime
 
+from requorum.base.messages.hint import Hint
 from requorum.base.messages.reasons import Reason
 from requorum.survey.evidence.model import Certificate, HostEvidence, MemberEvidence, Survey, traits_of
 from requorum.verdict.checks import node
@@ -69,7 +70,7 @@ def _check(certificate: Certificate, member: MemberEvidence, clock: float, *, ha
         config.loads(path) if certificate.fault else config.verifies(path, has_peers=has_peers)
     )
 
-    def finding(code: FindingCode, level: Level, text: str, fix: str) -> Finding:
+    def finding(code: FindingCode, level: Level, text: str, fix: str | Hint) -> Finding:
         dates = "" if certificate.fault else _describe_dates(certificate)
         if not is_used:
             level, text = "warning", f"{text.removesuffix(_REJECTED)}; etcd does not need it now"

@@ -39,7 +39,7 @@ def _outdated_settings(member: MemberEvidence) -> list[Finding]:
     evidence = f"it listens on {', '.join(member.outdated_urls)}, but the unit sets {', '.join(config.listen_urls)}"
     command = shellwords.join(["systemctl", "restart", "--no-block", *shellwords.operands(unit)])
     restart = on_host(member.host, command, purpose="apply the unit's settings", can_lose_data=True)
-    fix: str = Hint(
+    fix: str | Hint = Hint(
         f"on {member.host}, run ",
         restart,
         "; if this follows a boot, order the unit after whatever writes its settings",
@@ -60,7 +60,7 @@ def of_member(member: MemberEvidence) -> list[Finding]:
         return results
     results = results or _cause(member, ending)
     if ending.looping:
-        fix = results[0].fix if results else _read_log(member, ending)
+        fix = results[0].advice if results else _read_log(member, ending)
         text = f"etcd keeps restarting ({format_count(ending.restarts, 'restart')} so far)"
         text += f"; the last time, it {how}" if (how := ending.describe()) else ""
         results.append(_warning("restart-loop", member, text, _evidence(member, ending), fix))
@@ -85,7 +85,7 @@ def lasting_cause(member: MemberEvidence) -> Finding | None:
     return found.get("oom-killed") or found.get("probe-killed") or found.get("restart-loop")
 
 
-def _warning(code: FindingCode, member: MemberEvidence, text: str, evidence: str, fix: str) -> Finding:
+def _warning(code: FindingCode, member: MemberEvidence, text: str, evidence: str, fix: str | Hint) -> Finding:
     return Finding(code=code, level="warning", subject=member.name, text=text, evidence=evidence, fix=fix)
 
 

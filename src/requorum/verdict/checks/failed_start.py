@@ -184,7 +184,7 @@ def _describe_v2(member: MemberEvidence, survey: Survey) -> str:
     return f"etcd {binary_version(member, survey)} does not start, because of the v2 API {what}"
 
 
-def _way_past_v2(survey: Survey, sources: Sequence[Source]) -> str:
+def _way_past_v2(survey: Survey, sources: Sequence[Source]) -> str | Hint:
     """Offer a restore of a member's db if that loses nothing. A db has no v2 data, and only etcd 3.5 can replay the WAL."""
     go_back = "install etcd 3.5 again and rerun the command"
     if any(member.known_around and member.known_around.v2_keys for member in survey.members):

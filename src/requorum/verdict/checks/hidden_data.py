@@ -107,7 +107,7 @@ def findings(survey: Survey, *, with_replacement: bool = True) -> list[Finding]:
     return [_finding(member, fix) for member in members]
 
 
-def _finding(member: MemberEvidence, fix: str) -> Finding:
+def _finding(member: MemberEvidence, fix: str | Hint) -> Finding:
     if not (missing := missing_mounts(member)):
         hiding = hiding_mount(member)
         assert hiding is not None
@@ -132,7 +132,7 @@ def _finding(member: MemberEvidence, fix: str) -> Finding:
     )
 
 
-def _hidden_finding(member: MemberEvidence, hiding: HidingMount, fix: str) -> Finding:
+def _hidden_finding(member: MemberEvidence, hiding: HidingMount, fix: str | Hint) -> Finding:
     served = f" and serves revision {member.known_live.revision}" if member.known_live else ""
     evidence = (
         f"etcd (pid {hiding.pid}) has {abridged(hiding.paths)} open underneath the mount of {hiding.source}{served}"
@@ -163,7 +163,7 @@ def _revision(member: MemberEvidence) -> str:
     return f" (revision {revision})" if revision else ""
 
 
-def _fix(survey: Survey, members: Sequence[MemberEvidence], *, with_replacement: bool) -> str:
+def _fix(survey: Survey, members: Sequence[MemberEvidence], *, with_replacement: bool) -> Hint:
     """Return the commands for all affected members.
 
     All of them stop before any starts. A cluster that was bootstrapped again has the old IDs, so its leader could
@@ -174,7 +174,7 @@ def _fix(survey: Survey, members: Sequence[MemberEvidence], *, with_replacement:
     """
     stops: list[tuple[str, tuple[Line, ...]]] = []
     starts = []
-    last: list[str] = []
+    last: list[str | Hint] = []
     for member in members:
         if member.known_deployment and member.known_deployment.fenced_by and not is_running(member):
             stops.append((member.host, ()))  # whatever set the fence also starts the member

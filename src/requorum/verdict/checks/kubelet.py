@@ -143,7 +143,7 @@ def _cgroups(member: MemberEvidence, mismatch: CgroupMismatch) -> Finding:
     )
 
 
-def _use_systemd_driver(host: str, mismatch: CgroupMismatch) -> str:
+def _use_systemd_driver(host: str, mismatch: CgroupMismatch) -> str | Hint:
     """Return how to move the side that uses cgroupfs to the systemd driver, which Kubernetes recommends."""
     restart: tuple[str, ...] = ("systemctl", "try-restart", "kubelet.service")
     if mismatch.runtime == "systemd":

@@ -238,7 +238,7 @@ def unfinished_run_findings(survey: Survey) -> dict[str, Finding]:
         subject = ", ".join(dict.fromkeys(member.name for member, _ in records))
         text = (
             f"run {name} has not finished, and the data that it set aside is in "
-            f"{set_aside_paths(survey, name)}; {_unfinished_run_hint(name, records)}"
+            f"{set_aside_paths(survey, name)}; {_unfinished_run_hint(name, records).text}"
         )
         findings[name] = Finding(code="run-unfinished", level="danger", subject=subject, text=text)
     return findings
@@ -250,7 +250,7 @@ def set_aside_paths(survey: Survey, run: str) -> str:
     return _join_abridged([*dict.fromkeys(f"{record.path}/{record.holds[0]}" for _, record in records)])
 
 
-def _unfinished_run_hint(run: str, records: Sequence[tuple[MemberEvidence, LeftoverRun]]) -> str:
+def _unfinished_run_hint(run: str, records: Sequence[tuple[MemberEvidence, LeftoverRun]]) -> Hint:
     if any(record.state == "rolling back" for _, record in records):
         return Hint("run ", suggest("rollback", run), " to finish the rollback")
     return Hint("run ", suggest("resume", run), " to continue, or ", suggest("rollback", run), " to put the data back")
@@ -308,7 +308,7 @@ def unread_data_reason(survey: Survey) -> Reason[ReadState] | None:
 def _describe_set_aside(survey: Survey) -> str:
     """Describe the first unfinished run that has set data aside, or return an empty string if there is none."""
     for run, records in _runs_holding_data(survey).items():
-        return f"the data was set aside by run {run}, which has not finished; {_unfinished_run_hint(run, records)}"
+        return f"the data was set aside by run {run}, which has not finished; {_unfinished_run_hint(run, records).text}"
     return ""
 
 

@@ -81,7 +81,7 @@ def findings(survey: Survey) -> Iterator[Finding]:
             yield Finding(code="links-not-examined", level="info", subject=subject, text=text)
 
 
-def _fix(host: HostEvidence, member: MemberEvidence | None, fault: NodeFault) -> str:
+def _fix(host: HostEvidence, member: MemberEvidence | None, fault: NodeFault) -> str | Hint:
     if _CODES[fault.kind][0] in REPAIRED:
         return REPAIR
     if fault.kind == "kubelet certificate":

@@ -70,7 +70,7 @@ def _hazard_finding(member: MemberEvidence, config: MemberConfig, hazard: Hazard
     place, text = f"{hazard.where}: {hazard.setting}", f"{hazard.effect}; {hazard.remedy}"
     finding = Finding(code="hazardous-setting", level=hazard.level, subject=member.name, text=text, name=hazard.kind)
     if hazard.kind == "no-volume":  # every member usually has it, and only equal texts are printed as one
-        return replace(finding, evidence=place)
+        return replace(finding, evidence=place, fix=finding.advice)
     return replace(finding, text=f"{place}: {text}", fix=_unforce(member, config, hazard))
 
 
@@ -128,19 +128,18 @@ def member_host_names(survey: Survey) -> set[str]:
 def refusal(survey: Survey, members: Sequence[MemberEvidence]) -> tuple[str, str]:
     """Return the message and hint for the first setting that blocks a recovery, or two empty strings."""
     blocker = coded_refusal(survey, members)
-    return (blocker.text, blocker.hint) if blocker else ("", "")
+    return (blocker.text, str(blocker.hint)) if blocker else ("", "")
 
 
-def _hazard_hint(member: MemberEvidence, config: MemberConfig, hazard: Hazard) -> str:
+def _hazard_hint(member: MemberEvidence, config: MemberConfig, hazard: Hazard) -> str | Hint:
     host, remedy = member.host, hazard.advice
     if fix := _unforce(member, config, hazard):
         return fix
-    hint = Hint(f"on {host}, {remedy} ({hazard.where}), then rerun the command")
-    hint.commands = tuple(command if command.args else replace(command, host=host) for command in remedy.commands)
-    return hint
+    commands = [command if command.args else replace(command, host=host) for command in remedy.commands]
+    return Hint.of(f"on {host}, {remedy.text} ({hazard.where}), then rerun the command", commands)
 
 
-def _unforce(member: MemberEvidence, config: MemberConfig, hazard: Hazard) -> str:
+def _unforce(member: MemberEvidence, config: MemberConfig, hazard: Hazard) -> str | Hint:
     """Return the fix that sets force-new-cluster to false, or an empty string if no file on a host has the setting."""
     if hazard.kind != "force-new-cluster" or not advice_for(member).has_host:
         return ""

@@ -73,7 +73,7 @@ def _missing_addresses(survey: Survey, member: MemberEvidence, repair: Suggestio
         return
     missing, current = " and ".join(facts.missing_addresses), _current_address(survey, member)
     if _can_repair(member):
-        change: str = Hint("run ", repair)
+        change: str | Hint = Hint("run ", repair)
     else:
         places = dict.fromkeys(setting.where.partition(":")[0] for setting in config.settings if "urls" in setting.name)
         change = f"replace it with {current} in {' and '.join(places) or 'the settings'} on every member's host"
@@ -94,7 +94,7 @@ def _taken_port(member: MemberEvidence, taken: TakenPort) -> Finding:
         return command.when("if the program on that port may be stopped")
 
     if taken.unit and taken.unit not in ("docker.service", "containerd.service", "ssh.service", "sshd.service"):
-        fix: str = Hint(
+        fix: str | Hint = Hint(
             "run ", stop("systemctl", "disable", "--now", taken.unit), ", or move that service to another port"
         )
     elif taken.pid:  # the units above hold other programs' processes too

@@ -158,7 +158,7 @@ def _describe_damage(wal: LogEvidence, db: DbEvidence) -> str:
     return ""
 
 
-def swapped_disks_hint(survey: Survey) -> str:
+def swapped_disks_hint(survey: Survey) -> str | Hint:
     """Return advice on undoing a disk swap between members. Return "" if there was no swap or a swapped disk is
     missing.
     """

@@ -45,7 +45,7 @@ def kubernetes_advice(path: str) -> str:
     return next((advice for pattern, advice in _BY_NAME.items() if re.fullmatch(pattern, name)), OTHER)
 
 
-def etcd_advice(certificate: Certificate, member: MemberEvidence, *, template: bool = False) -> str:
+def etcd_advice(certificate: Certificate, member: MemberEvidence, *, template: bool = False) -> str | Hint:
     """Return renewal advice for one of an etcd member's certificates. See :func:`signing_advice` for ``template``."""
     config = member.known_config
     if issuer := advice_for(member).issuer:
@@ -59,7 +59,7 @@ def etcd_advice(certificate: Certificate, member: MemberEvidence, *, template: b
     return signing_advice(certificate, member, certificate.names, template=template)
 
 
-def reissue_advice(certificate: Certificate, member: MemberEvidence, missing: Sequence[str]) -> str:
+def reissue_advice(certificate: Certificate, member: MemberEvidence, missing: Sequence[str]) -> str | Hint:
     """Return how to get a certificate that also covers the ``missing`` names and addresses."""
     if member.start.kubeadm and certificate.path.startswith(_KUBEADM_DIRECTORY):
         return Hint("run ", suggest("recover", "--change-address", f"{member.host}={missing[0]}"))

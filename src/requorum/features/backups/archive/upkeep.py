@@ -94,7 +94,7 @@ def _needed(store: Store, group: Sequence[Piece]) -> Iterator[Shipment]:
                 elif header.last == reached and (idle is None or header.complete_at > idle.header.complete_at):
                     idle = Shipment(replace(header, first=reached + 1, size=0, plain_size=0), b"")
         except Altered as err:
-            damaged = Unmergeable(err.message, hint=err.hint)
+            damaged = Unmergeable(err.message, hint=err.advice)
             damaged.piece = piece
             raise damaged from None
     yield from filter(None, [idle])

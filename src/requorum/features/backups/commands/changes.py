@@ -167,6 +167,6 @@ def _each(
         try:
             change(copy)
         except StoreError as err:
-            result = replace(result, result="failed", problem=err.message, hint=err.hint)
+            result = replace(result, result="failed", problem=err.message, hint=err.advice)
         results.append(result)
     return with_warnings(BackupChange(cluster=target.cluster, copies=tuple(results)), warnings)

@@ -131,12 +131,12 @@ def _copy_backup(backup: Backup, destination: Store, present: StoredBackup | Non
     if present and present.entry.complete:
         if present.manifest and present.manifest.files == backup.manifest.files and not present.problem:
             if not pinned or present.entry.has_own_pin:
-                return replace(result, result="present")
+                return replace(result, result="present", hint=result.advice)
             try:
                 catalog.write_pin(present.entry)
             except StoreError as err:
-                return replace(result, result="failed", problem=err.message, hint=err.hint)
-            return replace(result, result="pinned")
+                return replace(result, result="failed", problem=err.message, hint=err.advice)
+            return replace(result, result="pinned", hint=result.advice)
         command = shellwords.requorum("backup", "delete", backup.id, "--store", destination.url)
         problem = f"{destination.url} has another copy of {backup.id}: {present.problem or 'its files differ'}"
         return replace(result, result="failed", problem=problem, hint=f"to replace it, run `{command}` first")
@@ -149,4 +149,4 @@ def _copy_backup(backup: Backup, destination: Store, present: StoredBackup | Non
         else:
             return result
     problem = "; ".join(dict.fromkeys(err.message for err in errors))
-    return replace(result, result="failed", problem=problem, hint=errors[0].hint)
+    return replace(result, result="failed", problem=problem, hint=errors[0].advice)

@@ -128,7 +128,7 @@ def _try_sources(
     first = next(iter(errors.values()))
     kind = Refused if isinstance(first, Refused) else RequorumError
     message = "; ".join(error.message for error in errors.values())
-    raise kind(message, code=first.code, hint=first.hint or members.SURVEY_HINT)
+    raise kind(message, code=first.code, hint=first.advice or members.SURVEY_HINT)
 
 
 class _Attempt:
@@ -346,7 +346,7 @@ def _stored(store: Store, manifest: Manifest) -> BackupUpload:
 
 def failure_of(error: RequorumError) -> BackupFailure:
     """Return an error as a part of a report."""
-    return BackupFailure(code=error.code, message=error.message, hint=error.hint, exit_code=error.exit_code)
+    return BackupFailure(code=error.code, message=error.message, hint=error.advice, exit_code=error.exit_code)
 
 
 def _check_continuity(report: BackupCreate, stores: Sequence[Store], known: Sequence[str]) -> BackupCreate:

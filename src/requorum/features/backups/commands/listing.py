@@ -170,7 +170,7 @@ def select(
         message = "; ".join(
             filter(None, [f"{target.cluster}: {err.message}".removeprefix(": "), *texts([*warnings, *left_out])])
         )
-        raise (StoreError if warnings else type(err))(message, hint=err.hint) from err
+        raise (StoreError if warnings else type(err))(message, hint=err.advice) from err
     if name == LATEST:
         warnings += _doubts(choice, own)
     return (copies if name is None else [*selected]), warnings + left_out
@@ -196,7 +196,7 @@ def read_stores(target: Target, name: str) -> tuple[dict[Store, Listing], tuple[
     readings = parallel_map(lambda store: _read_store(store, target.cluster, name), target.stores)
     errors = [reading.error for reading in readings if reading.error]
     if len(errors) == len(readings):
-        raise StoreError("; ".join(err.message for err in errors), hint=errors[0].hint)
+        raise StoreError("; ".join(err.message for err in errors), hint=errors[0].advice)
     stores = tuple(reading.store for reading in readings)
     warnings = [*_store_warnings(stores), *(warning for reading in readings for warning in reading.gone)]
     pairs = zip(target.stores, readings, strict=True)

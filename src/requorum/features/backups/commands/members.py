@@ -139,7 +139,7 @@ def _named(wanted: str, running: Sequence[Member], failed: dict[Host, RequorumEr
             return member
     for host, error in failed.items():
         if wanted in (host.name, host.member):
-            error.hint = error.hint or ("omit `--member` to use another member" if running else "")
+            error.hint = error.advice or ("omit `--member` to use another member" if running else "")
             raise error
     names = ", ".join(member.name for member in running)
     raise UsageError(f"--member: no running member is named {wanted!r}", hint=f"running members: {names}")
@@ -150,7 +150,7 @@ def _nothing_running(errors: Sequence[RequorumError]) -> RequorumError:
         return denied
     kind = Unreachable if errors and all(isinstance(error, Unreachable) for error in errors) else RequorumError
     reasons = "; ".join(error.message for error in errors) or "etcd was not found on any host"
-    return kind(f"no member responds: {reasons}", hint=next((e.hint for e in errors if e.hint), SURVEY_HINT))
+    return kind(f"no member responds: {reasons}", hint=next((e.advice for e in errors if e.advice), SURVEY_HINT))
 
 
 def _reach(access: ClusterAccess, host: Host) -> Member | RequorumError | None:

@@ -41,7 +41,7 @@ def _probe_store(store: Store, target: Target, file: packing.PackedFile) -> tupl
     try:
         put_retrying(store, key, file.chunks)
     except StoreError as err:
-        return ProbedStore(store=store.url, problem=err.message, hint=err.hint), []
+        return ProbedStore(store=store.url, problem=err.message, hint=err.advice), []
     with contextlib.suppress(StoreError):  # a writer needs no right to delete
         store.delete(key)
     try:

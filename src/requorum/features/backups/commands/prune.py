@@ -188,19 +188,19 @@ def _prune(store: Store, request: Request, dry_run: bool) -> PrunedStore:
         if (plan.due or plan.archive.due) and plan.anchor:
             prune_checks.require_intact(plan.anchor, record=not dry_run)
     except Refused as err:
-        return PrunedStore(store=store.url, state="refused", problem=f"{store.url}: {err.message}", hint=err.hint)
+        return PrunedStore(store=store.url, state="refused", problem=f"{store.url}: {err.message}", hint=err.advice)
     except StoreError as err:
-        return PrunedStore(store=store.url, state="failed", problem=err.message, hint=err.hint)
+        return PrunedStore(store=store.url, state="failed", problem=err.message, hint=err.advice)
     result = _describe(store, history.copies, plan)
     if dry_run or not plan.anchor:
         return result
     result = _delete_due(plan.due, plan.anchor, result)
     if result.state != "done" or any(backup.reasons == ("changed",) for backup in result.backups):
-        return replace(result, archive_objects=0, archive_size=0)
+        return replace(result, archive_objects=0, archive_size=0, hint=result.advice)
     try:
         upkeep.expire(store, plan.archive, diverged)
     except StoreError as err:
-        return replace(result, state="failed", problem=err.message, hint=err.hint, archive_objects=0, archive_size=0)
+        return replace(result, state="failed", problem=err.message, hint=err.advice, archive_objects=0, archive_size=0)
     return result
 
 
@@ -248,7 +248,7 @@ def _delete_due(due: Sequence[StoredBackup], anchor: Backup, result: PrunedStore
                 hidden |= only_hidden
                 rows[entry.id] = replace(rows[entry.id], action="removed")
     except StoreError as err:
-        hint = "prune with credentials that may delete from this store" if isinstance(err, Denied) else err.hint
+        hint = "prune with credentials that may delete from this store" if isinstance(err, Denied) else err.advice
         result = replace(result, state="failed", problem=err.message, hint=hint)
     except KeyboardInterrupt as err:
         raise StoppedMidway(
@@ -256,11 +256,11 @@ def _delete_due(due: Sequence[StoredBackup], anchor: Backup, result: PrunedStore
             changed="some expired backups may have been deleted",
             hint="repeat the command to continue",
         ) from err
-    result = replace(result, backups=tuple(rows.values()), hidden_versions=hidden)
+    result = replace(result, backups=tuple(rows.values()), hidden_versions=hidden, hint=result.advice)
     if hidden:
         note = unfinished.ONLY_HIDDEN
     elif result.removed and scheme_of(result.store):
         note = "if the bucket has versioning or object lock, it may keep the deleted data as hidden versions"
     else:
         return result
-    return replace(result, notes=(*result.notes, f"{result.store}: {note}"))
+    return replace(result, notes=(*result.notes, f"{result.store}: {note}"), hint=result.advice)

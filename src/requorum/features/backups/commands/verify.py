@@ -87,11 +87,11 @@ def failure_of(report: BackupVerify) -> RequorumError:
     if copy.result == "bad":
         other = "; another store has a copy that passed" if copy.id in good else ""
         text = f"{copy.id} in {copy.store} is damaged: {copy.problem}{other}"
-        return RequorumError(text, code="backup-damaged", hint=copy.hint)
+        return RequorumError(text, code="backup-damaged", hint=copy.advice)
     return RequorumError(
         f"cannot check {copy.id} in {copy.store}: {copy.problem or 'it was removed during the check'}",
         code=copy.code or "backup-not-checked",
-        hint=copy.hint or "run `requorum backup list` to see the backups",
+        hint=copy.advice or "run `requorum backup list` to see the backups",
     )
 
 
@@ -161,19 +161,19 @@ class _Checker:
             has_sums = verification.sums_match(entry, manifest)
             check, keys = check_copy(copy, manifest, self.target.access, self.at, self.spool_dir)
         except RequorumError as err:
-            return replace(report, problem=err.message, hint=err.hint, code=err.code)
+            return replace(report, problem=err.message, hint=err.advice, code=err.code)
         try:
             try:
                 if not verification.record(entry, check):
-                    return replace(report, result="removed")
-                report = replace(report, recorded=True)
+                    return replace(report, result="removed", hint=report.advice)
+                report = replace(report, recorded=True, hint=report.advice)
             except CannotSign as err:  # whoever holds the age key need not hold a signing key too
                 self.warn("verification-not-recorded", f"the result for {entry.id} was not recorded: {err.message}")
             if manifest.recipients and check.passed and check.method == "restore":
                 freshness.record_key_proof(entry, manifest.recipients)
         except StoreError as err:
             self.warn("verification-not-recorded", f"the result for {entry.id} was not recorded: {err.message}")
-        report = replace(report, verification=check)
+        report = replace(report, verification=check, hint=report.advice)
         if problem := check.problem or verification.standing_failure(copy, check):
             return replace(report, result="bad", problem=problem, hint=_BAD_HINT)
         for key in keys or ():
@@ -182,10 +182,10 @@ class _Checker:
             text = f"{entry.store.url}: {entry.key(catalog.SUMS)} is missing or wrong; the manifest has the right checksums"
             self.warn("backup-sums-wrong", text)
         if check.method == "restore":
-            return replace(report, result="restored")
+            return replace(report, result="restored", hint=report.advice)
         text = "only the digests of the encrypted files were checked; for a test restore, add `--identity FILE`"
         self.warn("backup-digest-only", text)
-        return replace(report, result="digest-only")
+        return replace(report, result="digest-only", hint=report.advice)
 
     def check_archive(
         self, listings: dict[Store, Listing], selected: Sequence[StoredBackup]
@@ -221,6 +221,6 @@ class _Checker:
             for reason in encryption_keys.check_hosts(sorted(self.backups_by_key), self.target.access):
                 ids = sorted(self.backups_by_key.get(reason.subject, ()), reverse=True)
                 label = f"{ids[0]}{f' and {len(ids) - 1} more' if ids[1:] else ''}: " if ids else ""
-                self.warnings.append(replace(reason, text=label + reason.text))
+                self.warnings.append(replace(reason, text=label + reason.advice))
         elif self.backups_by_key:
             self.at.tell("note: without an inventory, the Secrets' encryption keys were not checked")

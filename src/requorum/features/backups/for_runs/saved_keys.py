@@ -9,6 +9,7 @@ from pathlib import Path, PurePosixPath
 from urllib.parse import urlsplit
 
 from requorum.base.errors import RequorumError, UsageError
+from requorum.base.messages.hint import Hint, join_hints
 from requorum.base.messages.reasons import Reason
 from requorum.deployments import key_paths
 from requorum.features.backups.host_archive import Saved, entry_name
@@ -80,8 +81,8 @@ def find(
     manifests = _manifests_to_compare(files, survey, search, hosts, restored, replace_roots=replace_roots)
     if not manifests:
         if replace_roots:
-            hint = "name a stored backup that was taken with `include_secrets`, or add `--store URL`"
-            hint = "; ".join([*(problem.text for problem in _not_compared(unread)), hint])
+            hint: str | Hint = "name a stored backup that was taken with `include_secrets`, or add `--store URL`"
+            hint = join_hints([*(problem.advice for problem in _not_compared(unread)), hint])
             raise UsageError("--replace-keys found no keys to compare", changed="nothing was changed", hint=hint)
         # A host that was not read may be the only one that has lost its keys.
         if unread and _manifests(files, survey, search, restored, every=True):

@@ -230,7 +230,7 @@ class Stores:
                 except StoreError as err:
                     failures.append(err)
         failure = min(failures, key=lambda err: isinstance(err, Missing))
-        failure.hint = failure.hint or "repeat the command, because an archiver may have merged the object"
+        failure.hint = failure.advice or "repeat the command, because an archiver may have merged the object"
         raise failure
 
     def _opened(self) -> contextlib.AbstractContextManager[list[Store]]:

@@ -1,8 +1,9 @@
 """The reports of ``requorum backup pin``, ``unpin``, ``delete``, ``copy``, ``sign``, ``get`` and ``probe``."""
 
 from dataclasses import dataclass, field
-from typing import Literal
+from typing import ClassVar, Literal
 
+from requorum.base.messages.hint import KeepsCommands
 from requorum.base.messages.reasons import HasWarnings, Reason
 from requorum.reports.backup_manifest import Manifest
 
@@ -12,11 +13,13 @@ Outcome = Literal["pinned", "unpinned", "deleted", "copied", "present", "failed"
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
-class ChangedCopy:
+class ChangedCopy(KeepsCommands):
     """What happened to a backup in one store. It is "present" if there was no need to copy it there.
 
     For ``backup sign``, ``id`` is an object's path in the store, and a dry run leaves it "unsigned".
     """
+
+    _ADVICE_FIELD: ClassVar[Literal["hint"]] = "hint"
 
     id: str
     store: str
@@ -53,8 +56,10 @@ class BackupGet(HasWarnings):
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
-class ProbedStore:
+class ProbedStore(KeepsCommands):
     """One store. ``problem`` is why it cannot be written, and ``empty`` means that it has no backup of the cluster."""
+
+    _ADVICE_FIELD: ClassVar[Literal["hint"]] = "hint"
 
     store: str
     problem: str = ""

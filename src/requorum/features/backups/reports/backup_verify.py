@@ -1,9 +1,10 @@
 """The report of ``requorum backup verify``."""
 
 from dataclasses import dataclass
-from typing import Literal
+from typing import ClassVar, Literal
 
 from requorum.base.messages.error_codes import ErrorCode
+from requorum.base.messages.hint import KeepsCommands
 from requorum.base.messages.reasons import HasWarnings, Reason
 from requorum.reports.backup_manifest import Verification
 
@@ -11,13 +12,15 @@ __all__ = ["BackupVerify", "CheckedArchive", "CheckedCopy"]
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
-class CheckedCopy:
+class CheckedCopy(KeepsCommands):
     """The result of checking one store's copy of a backup.
 
     - ``result``: "bad" is a statement about the copy. "not-checked" is not, and ``code`` gives its cause. A "removed"
       copy was deleted while the command ran.
     - ``recorded``: whether ``verification`` was written to the store.
     """
+
+    _ADVICE_FIELD: ClassVar[Literal["hint"]] = "hint"
 
     id: str
     store: str

@@ -130,7 +130,7 @@ def read_text(path: str) -> str:
         raw = input_files.read_secret(Path(path), input_files.MAX_BYTES)
         return raw.decode(input_files.encoding_of(raw), "replace").removeprefix("\ufeff").replace("\r\n", "\n")
     except input_files.LimitError as err:
-        raise ConfigError(err.message, hint=err.hint) from None
+        raise ConfigError(err.message, hint=err.advice) from None
     except OSError as err:
         raise ConfigError(f"cannot read {path}: {err.strerror}", hint="check the file's path and mode") from None
 

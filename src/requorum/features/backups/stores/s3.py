@@ -177,7 +177,7 @@ class S3Store:
         try:
             return Task(request, daemon=True).result()
         except ConfigError as err:
-            raise StoreError(f"{self.url}: {err.message}", hint=err.hint) from None
+            raise StoreError(f"{self.url}: {err.message}", hint=err.advice) from None
         except BaseException as err:
             if not isinstance(err, _FAILURES) and type(err).__name__ != "PanicException":  # it cannot be imported
                 raise

@@ -6,6 +6,7 @@ which can echo a session token, so only the status and the code are passed on.
 
 import re
 
+from requorum.base.messages.hint import Hint
 from requorum.features.backups.stores.base import FULL_HINT, Archived, Denied, Missing, StoreError, Transient
 
 TRANSIENT_CODES = re.compile(
@@ -67,7 +68,9 @@ def translate(url: str, verb: str, key: str, text: str) -> StoreError:
     ):  # obstore retries those
         return Transient(f"{subject}: the server timed out or is overloaded ({response})", hint=_NETWORK)
     if code == "AccessDenied" and re.search(r"kms:(GenerateDataKey|Decrypt)", text):
-        hint = "allow kms:GenerateDataKey and kms:Decrypt on the KMS key, in the credentials' policy and in the key's"
+        hint: str | Hint = (
+            "allow kms:GenerateDataKey and kms:Decrypt on the KMS key, in the credentials' policy and in the key's"
+        )
         return Denied(f"{subject}: access to the encryption key was denied ({response})", hint=hint)
     for pattern, reason, hint in _BY_RESPONSE if response else _BY_CAUSE:
         if re.search(pattern, response or text):

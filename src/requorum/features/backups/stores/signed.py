@@ -96,7 +96,7 @@ class SignedStore:
         try:
             name, content = load_key(self.signing).sign(key, digest)
         except UsageError as err:
-            raise CannotSign(f"{self.url}: {err.message}", hint=err.hint) from err
+            raise CannotSign(f"{self.url}: {err.message}", hint=err.advice) from err
         put_retrying(self.inner, name, lambda: [content])
         self._signatures.setdefault(posixpath.dirname(key), {}).setdefault(key, []).append(name)
 

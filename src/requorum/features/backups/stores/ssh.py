@@ -15,6 +15,7 @@ from collections.abc import Iterable, Iterator, Sequence
 from pathlib import Path
 
 from requorum.base.errors import Unreachable
+from requorum.base.messages.hint import Hint
 from requorum.base.shell import shell_scripts
 from requorum.features.backups.stores import base
 from requorum.features.backups.stores.base import StoredObject, StoreError
@@ -228,9 +229,9 @@ class SshStore:
             raise base.file_error(self.url, verb, key, err) from err
         except (Unreachable, ProtocolError) as err:
             reason = str(err).removeprefix(f"{self.url}: ").rstrip(": ")
-            hint = f"check that `{client.login_command(self._address)}` gives a shell without a prompt"
+            hint: str | Hint = f"check that `{client.login_command(self._address)}` gives a shell without a prompt"
             if isinstance(self._host, SshConnection) and type(err) is Unreachable:
-                hint = err.hint or hint  # these hints assume an inventory host
+                hint = err.advice or hint  # these hints assume an inventory host
             raise StoreError(f"{self.url}: cannot {verb} {key or 'the store'}: {reason}", hint=hint) from err
 
     def _path(self, key: str) -> str:

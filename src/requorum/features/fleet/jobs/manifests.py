@@ -124,7 +124,7 @@ def everything(fleet: Fleet, clusters: Iterable[Cluster], skipped: Skipped) -> l
         raise UsageError(
             f"cannot build the CronJobs of {abridged([*invalid])}: {first.message}",
             changed="no manifest was printed, because a GitOps tool would delete the missing CronJobs",
-            hint=first.hint or "correct the inventory, or remove it from the fleet file",
+            hint=first.advice or "correct the inventory, or remove it from the fleet file",
         )
     return objects
 

@@ -170,7 +170,7 @@ def _store(store: StoreSettings, pod: PodInventory, *, required: bool) -> StoreS
         pod.certificates[name] = aws_config.read_certificates(store.ca_file) + "\n"
     except aws_config.ConfigError as err:
         if required:
-            raise UsageError(err.message, hint=err.hint) from err
+            raise UsageError(err.message, hint=err.advice) from err
         pod.notes.append(f"{store.url}: {err.message}")  # one unusable store must not block a recovery
     return replace(store, ca_file=name)
 

@@ -5,6 +5,7 @@ from dataclasses import replace
 
 from requorum.base import errors
 from requorum.base.errors import RequorumError
+from requorum.base.messages.hint import join_hints
 from requorum.base.messages.suggestion import suggest
 from requorum.base.shell import shellwords
 from requorum.features.fleet import fingerprint, plans, results
@@ -90,7 +91,7 @@ def _still_chosen(
             return None
         raise RequorumError(
             f"the plan that was saved with {shellwords.join(saved.choices.args)} cannot run now: {err.message}",
-            hint="; ".join(filter(None, [err.hint, "to discard that plan, add `--restart`"])),
+            hint=join_hints([err.advice, "to discard that plan, add `--restart`"]),
         ) from err
     return (judged, proposal) if _is_current(saved, proposal, judged) else None
 
@@ -168,9 +169,10 @@ def _without_plan(
     step = next_step.next_action(blockers.situation(refused)).command
     if step.needs == "choice" and best and best.powered_off == given.powered_off:
         step = suggest("recover", *(best.args or ["--dry-run"]))  # it only saves a plan; the approval is the choice
-    hints = [err.hint, *options[:1]]  # the remedy comes before the way to do without it
+    hints = [err.advice.text, *options[:1]]  # the remedy comes before the way to do without it
     if not step.needs:
-        hints = [*options[1:], "" if err.code == "undecided" and options else err.hint]  # it lists the sources again
+        repeats_options = err.code == "undecided" and options
+        hints = [*options[1:], "" if repeats_options else err.advice.text]
     result = replace(
         results.from_error(task, err),
         summary="; ".join([err.message, *([] if step.needs else options[:1])]),

@@ -122,7 +122,7 @@ class Rollout:
         """Give a result to each recovery that this command can no longer follow."""
         self.interrupted = True
         self.scope.progress.note(cause.message)
-        error = errors.StoppedMidway(f"the recovery may still be running: {cause.message}", hint=cause.hint)
+        error = errors.StoppedMidway(f"the recovery may still be running: {cause.message}", hint=cause.advice)
         for name, (candidate, task) in self._active.items():
             if self._never_began(task):
                 self.pending.append(candidate)

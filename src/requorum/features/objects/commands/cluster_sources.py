@@ -4,6 +4,7 @@ from dataclasses import replace
 from pathlib import Path
 
 from requorum.base.errors import RequorumError
+from requorum.base.messages.hint import join_hints
 from requorum.deployments import kinds
 from requorum.etcd import datadir
 from requorum.features.backups.commands import capture, members
@@ -33,8 +34,8 @@ def live(cluster: ClusterAccess, fetcher: DataFiles, *, with_wal: bool) -> Files
                 work.append(file, block)
                 advance(len(block))
     except RequorumError as err:
-        advice = [err.hint] if err.hint and err.code != "no-space" else []  # that hint names a backup option
-        err.hint = "; ".join([*advice, "to read a member's files instead, use its name in place of `live`"])
+        advice = [err.advice] if err.advice and err.code != "no-space" else []  # that hint names a backup option
+        err.hint = join_hints([*advice, "to read a member's files instead, use its name in place of `live`"])
         raise
     snapshot.path.unlink()  # unlike this file, the copy does not outlive a killed process
     wal_dir = reading.fetch_wal(fetcher, chosen.client.host, Path(chosen.client.config.wal_dir)) if with_wal else None
@@ -63,6 +64,6 @@ def member(cluster: ClusterAccess, name: str, fetcher: DataFiles) -> tuple[Files
         names.append(config.name)
     if failures:
         failures[0].message = f"cannot find a file or member named {name}: {failures[0].message}"
-        failures[0].hint = failures[0].hint or "name a data dir as HOST:/PATH"
+        failures[0].hint = failures[0].advice or "name a data dir as HOST:/PATH"
         raise failures[0]
     return None, sorted({*names})

@@ -401,7 +401,7 @@ def out_of_reach(finder: Finder, location: str = "", snapshot: DbEvidence | None
     )
 
 
-def _hints(finder: Finder, location: str, nearest: int) -> Iterator[str]:
+def _hints(finder: Finder, location: str, nearest: int) -> Iterator[str | Hint]:
     def preview(snapshot: str, revision: int) -> Suggestion:
         return suggest("restore", *filter(None, [snapshot]), "--at", str(revision), "--dry-run")
 

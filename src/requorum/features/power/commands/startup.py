@@ -404,7 +404,7 @@ def _reachable_hosts(cluster_access: ClusterAccess, choices: Choices) -> list[st
     }
     reasons = {name: error.message for name, error in errors.items()}
     if errors and len(errors) == len(names):
-        hint = errors[names[0]].hint
+        hint = errors[names[0]].advice
         raise Unreachable(f"no host can be reached: {'; '.join(reasons.values())}", changed=UNCHANGED, hint=hint)
     # Mapping a member's name or ID to its host requires the survey.
     if errors and set(choices.powered_off) <= set(all_hosts):

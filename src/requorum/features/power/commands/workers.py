@@ -38,5 +38,5 @@ def query(
 
 def describe_error(name: str, error: Exception) -> str:
     """Return an error's message and hint, without the leading host name."""
-    hint = f" ({error.hint})" if isinstance(error, RequorumError) and error.hint else ""
+    hint = f" ({error.advice.text})" if isinstance(error, RequorumError) and error.advice else ""
     return str(error).removeprefix(f"{name}: ") + hint

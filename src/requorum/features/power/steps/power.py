@@ -78,14 +78,14 @@ def run_optional(context: Context, omitted: Reason, action: Callable[[], Outcome
     """
     try:
         if (seconds := share * spare_seconds(context)) < 1:
-            return add_warnings(Outcome(), replace(omitted, text=f"{omitted.text}: not enough time was left"))
+            return add_warnings(Outcome(), replace(omitted, text=omitted.advice + ": not enough time was left"))
         return call_with_timeout(action, seconds)
     except (RequorumError, OSError) as err:
         if not context.plan.power.force or context.interrupted():
             raise
         if isinstance(err, TimeoutError):
             parallel_map(lambda member: _terminate_subprocesses(context.host(member)), context.members)
-        return add_warnings(Outcome(), replace(omitted, text=f"{omitted.text}: {err}"))
+        return add_warnings(Outcome(), replace(omitted, text=omitted.advice + f": {err}"))
 
 
 def _terminate_subprocesses(host: Connection) -> None:

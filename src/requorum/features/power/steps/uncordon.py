@@ -46,7 +46,7 @@ def do(context: Context, _: None) -> Outcome:
         reason = "; ".join([err.message, *kubernetes.kubernetes_notes(context.client_of(context.plan.speaker))])
         if context.plan.power.cordoned:
             raise RequorumError(
-                f"etcd is running again, but nodes are still cordoned: {reason}", hint=err.hint
+                f"etcd is running again, but nodes are still cordoned: {reason}", hint=err.advice
             ) from err
         return add_warnings(Outcome(), Reason(code="nodes-not-checked", text=f"the nodes were not checked: {reason}"))
 

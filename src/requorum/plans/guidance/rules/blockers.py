@@ -98,7 +98,7 @@ def data_is_misplaced(now: Situation) -> Action | None:
     return fix_by_hand(now, findings=other_unit) if other_unit else None
 
 
-def _stop_once_saved(survey: Survey) -> str:
+def _stop_once_saved(survey: Survey) -> str | Hint:
     """Return how to go on after the open files of etcd are saved. No command stops it while that would lose them."""
     holders = [member for member in survey.members if member.known_around and member.known_around.held]
     stops = [member_commands.stop(survey, member) for member in holders if leftovers.is_rescued(member)]

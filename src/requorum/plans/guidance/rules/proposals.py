@@ -53,7 +53,7 @@ def fix_by_hand(
     *,
     findings: Iterable[Finding] = (),
     problem: str = "",
-    remedy: str = "",
+    remedy: str | Hint = "",
     command: Suggestion | None = None,
 ) -> Fix:
     command = command or survey_again(now, "repair")

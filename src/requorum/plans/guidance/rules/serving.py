@@ -48,7 +48,7 @@ def cluster_lacks_a_backups_writes(now: Situation) -> Action | None:
         command=suggest("restore", *missed.restore_args, "--dry-run", *powered_off_args(now), purpose=purpose),
         note=Hint(
             "If this is a new cluster on purpose, run ", suggest("backup", "create", "--new-cluster"), " instead."
-        ),
+        ).text,
         question="Go back to that backup? The current data is set aside.",
         previewed=True,
     )

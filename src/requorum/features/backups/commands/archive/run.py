@@ -122,7 +122,7 @@ class _Bases:
         finally:
             demand.in_need.discard(self.url)
         if error := _error_in(report, store):
-            raise RequorumError(error.message, code=error.code, hint=error.hint)
+            raise RequorumError(error.message, code=error.code, hint=error.advice)
         assert report.manifest
         return report.manifest
 

@@ -274,7 +274,7 @@ class Archiver:
                 raise failure
             errors.append(RequorumError(str(failure)))
         message = "; ".join(error.message for error in errors)
-        raise RequorumError(message, code=errors[0].code, hint=errors[0].hint or members.SURVEY_HINT)
+        raise RequorumError(message, code=errors[0].code, hint=errors[0].advice or members.SURVEY_HINT)
 
     def _ship_from(self, member: Member) -> None:
         for remaining in range(_ATTEMPTS - 1, -1, -1):

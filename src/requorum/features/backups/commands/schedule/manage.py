@@ -8,6 +8,7 @@ from dataclasses import replace
 from pathlib import Path
 
 from requorum.base.errors import RequorumError, UsageError
+from requorum.base.messages.hint import Hint
 from requorum.base.messages.reasons import Reason, add_warnings, with_warnings
 from requorum.base.shell import shellwords
 from requorum.features.backups import packing
@@ -173,7 +174,7 @@ def _changing(machine: Machine) -> Iterator[None]:
         yield
     except RequorumError as err:
         err.changed = f"the schedule on {machine.name} may be partly changed"
-        err.hint = err.hint or "fix the cause, then repeat the command"
+        err.hint = err.advice or "fix the cause, then repeat the command"
         raise
 
 
@@ -196,11 +197,12 @@ def _test_all(plans: Sequence[Installation]) -> list[Installation]:
         with contextlib.suppress(RequorumError, OSError):
             program.remove_unused(wanted.machine, wanted.job.paths)
     hints = [
-        *dict.fromkeys(hint for err in failures for hint in err.hint.split("; ") if hint),
+        *dict.fromkeys(hint for err in failures for hint in err.advice.text.split("; ") if hint),
         "then repeat the command",
     ]
     message = "; ".join(err.message for err in failures)
-    raise RequorumError(message, code=failures[0].code, changed="no timer was changed", hint="; ".join(hints))
+    hint = Hint.of("; ".join(hints), [command for err in failures for command in err.advice.commands])
+    raise RequorumError(message, code=failures[0].code, changed="no timer was changed", hint=hint)
 
 
 def _stale_files(wanted: Installation) -> dict[Path, str]:
@@ -378,7 +380,10 @@ def probe_stores(wanted: Installation) -> Installation:
             f"a timer on {machine.name} could not write its backups as {trial.job.user}: {_joined(reasons)}",
             code="store-failed",
             changed="no timer was changed",
-            hint=_joined([*(store.hint for store in failed), *_advice(wanted, variables)]),
+            hint=Hint.of(
+                _joined([*(store.advice.text for store in failed), *_advice(wanted, variables)]),
+                [command for store in failed for command in store.advice.commands],
+            ),
         )
     texts = dict.fromkeys(text[:_MAX_TEXT] for report in reports for text in report.warnings)
     warnings = [Reason(code="store-test-warned", text=f"{machine.name}: {text}") for text in texts]

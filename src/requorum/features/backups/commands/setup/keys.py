@@ -16,6 +16,7 @@ from dataclasses import dataclass, field, replace
 from pathlib import Path
 
 from requorum.base.errors import UsageError
+from requorum.base.messages.hint import Hint
 from requorum.base.messages.phrases import join_names
 from requorum.base.messages.reasons import Reason
 from requorum.base.runtime.state import file_key, state_directory
@@ -136,9 +137,10 @@ def _signing(settings: BackupSettings, kit: Kit | None) -> Signing:
         try:
             signed.load_key(current)
         except UsageError as err:
-            err.hint = (
+            err.hint = Hint(
                 "add `--kit FILE` to copy the kit's signing key to this machine. A kit rejects the backups of a new "
-                f"signer, so only if you have no kit, {err.hint}"
+                "signer, so only if you have no kit, ",
+                err.advice,
             )
             raise
         return settings.signing or current

@@ -128,7 +128,7 @@ def _working_stores(access: ClusterAccess, wanted: BackupSettings, options: Setu
         elif named and store.url not in named:
             access.where.tell(f"warning: the kit's store is left out: {result.problem}")
         else:
-            hint = result.hint if named else f"{result.hint}; if the store is lost, name another with `--store URL`"
+            hint = result.advice if named else result.advice + "; if the store is lost, name another with `--store URL`"
             raise StoreError(result.problem, hint=hint, changed=_UNWRITTEN)
     return tuple(working)
 
@@ -152,7 +152,7 @@ def _back_up(at: HostSelection) -> tuple[BackupCreate, ...]:
     for report in reports:
         if error := report.error:
             kind = Refused if error.exit_code == Refused.exit_code else RequorumError
-            raise kind(f"cannot back up {report.cluster}: {error.message}", code=error.code, hint=error.hint)
+            raise kind(f"cannot back up {report.cluster}: {error.message}", code=error.code, hint=error.advice)
     return reports
 
 
@@ -162,7 +162,7 @@ def _ship(at: HostSelection) -> tuple[BackupArchive, ...]:
     for report in reports:
         for error in (store.error for store in report.stores if store.error):
             text = f"cannot archive the WAL of {report.cluster}: {error.message}"
-            raise RequorumError(text, code=error.code, hint=error.hint)
+            raise RequorumError(text, code=error.code, hint=error.advice)
     return reports
 
 
