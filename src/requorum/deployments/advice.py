@@ -4,6 +4,8 @@ from __future__ import annotations
 
 from dataclasses import dataclass
 
+from requorum.base.messages.hint import Hint
+
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Advice:
