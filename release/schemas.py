@@ -9,7 +9,7 @@ import types
 import typing
 from collections.abc import Iterator
 from pathlib import Path
-from typing import Any
+from typing import Any, get_args
 
 from requorum.base import errors
 from requorum.features.backups.reports.backup_archive import BackupArchive
@@ -24,7 +24,7 @@ from requorum.features.objects.reports import Diff, Extraction, ObjectHistory
 from requorum.features.rehearsal.rehearse import Result
 from requorum.features.salvage.reports import Salvage
 from requorum.operations.health.check import Check
-from requorum.plans.model import Plan
+from requorum.plans.model import Plan, StepKind
 from requorum.reports import power, runs
 from requorum.reports.backup_create import BackupCreate
 from requorum.reports.backup_prune import BackupPrune
@@ -83,7 +83,8 @@ def current_shapes() -> Shapes:
     ):
         _json_types(root, "report", shapes)
     shapes["steps"] = {
-        kind: [*_json_types(step.result, f"steps.{kind}", shapes), "optional"] for kind, step in registry.TYPES.items()
+        kind: [*_json_types(registry.TYPES[kind].result, f"steps.{kind}", shapes), "optional"]
+        for kind in get_args(StepKind)
     }
     return dict(sorted(shapes.items()))
 
