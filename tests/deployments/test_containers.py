@@ -38,7 +38,7 @@ class Host:
     def install(self) -> None:
         """Write the fake engine, which logs its arguments."""
         answers = "".join(
-            f"{kind}) echo {shlex.quote(json.dumps([value]))};;\n" for kind, value in self.inspect_output.items()
+            f"{kind}) printf %s {shlex.quote(json.dumps([value]))};;\n" for kind, value in self.inspect_output.items()
         )
         self.engine.write_text(f'#!/bin/sh\necho "$@" >> {self.directory}/calls\ncase $1 in\n{answers}esac\n')
         self.engine.chmod(0o755)
@@ -243,9 +243,9 @@ def test_docker_socket_activation_is_detected(socket: str, service: str, job: st
     assert restarts.would_socket_activate(f"SubState={socket}\nJob=\n\nSubState={service}\nJob={job}\n") == wakes
 
 
-def test_shell_wrapper_is_supported_only_with_a_single_command(host: Host) -> None:
+def test_shell_wrapper_is_refused_if_it_may_start_another_container(host: Host) -> None:
     line = f"{host.engine} run {OPTIONS} -v {host.data}:/etcd-data {IMAGE} {ETCD}"
     container_deployment = host.find(f"/bin/sh -c 'exec {line}'")
     assert discovery.read_config(LocalConnection(), container_deployment).data_dir == str(host.data)
-    with pytest.raises(RequorumError, match="first runs cd"):
-        host.find(f"/bin/sh -c 'cd /x; {line}'")
+    with pytest.raises(RequorumError, match="in several ways"):
+        host.find(f"/bin/sh -c '{host.engine} start etcd || {line}'")

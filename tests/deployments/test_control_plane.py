@@ -37,10 +37,16 @@ def test_only_components_are_recognized(command, program):
 
 def test_a_script_reveals_its_arguments_unless_it_computes_them():
     script = 'exec kube-apiserver \\\n --secure-port=${PORT} "$@"\n'
-    argv = scripts.find_command(script, {"PORT": "8443"}, ["--bind-address", "::1"])
+    argv = scripts.unwrap(["sh", "-c", script, "sh", "--bind-address", "::1"], {"PORT": "8443"})
     assert readiness.ready_url(Launch(argv=argv)) == "https://[::1]:8443/readyz"
     assert not scripts.problem_of(argv)
-    assert scripts.problem_of(scripts.find_command(f"PORT=$(cat /p)\n{script}", {"PORT": "8443"}, []))
+    assert scripts.problem_of(scripts.unwrap(["sh", "-c", f"PORT=$(cat /p)\n{script}"], {"PORT": "8443"}))
+
+
+def test_a_component_is_found_in_a_script_that_cannot_be_followed():
+    script = '. /in/image; exec $BIN --controllers=*,tokencleaner "$@"'
+    argv = scripts.unwrap(["sh", "-c", script, "sh", "--v=2"], {"BIN": "kube-controller-manager"})
+    assert argv == ("kube-controller-manager", "--controllers=*,tokencleaner", "--v=2")
 
 
 def test_every_named_key_is_found_on_the_host(tmp_path):

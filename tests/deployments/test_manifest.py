@@ -278,6 +278,19 @@ class TestShells:
         )
         assert b"/bin/sh" in changed
 
+    def test_edit_keeps_the_references_that_kubelet_expands(self) -> None:
+        command = '[sh, -c, "P=$$(nproc) exec etcd --name=$(A) --data-dir=/var/lib/etcd"]'
+        changed = manifest.edit(pod_of(command, env="[{name: A, value: m1}]"), {"initial-cluster": "$(A) b"}, PATH)
+        assert b"P=$$(nproc) exec etcd --name=$(A) " in changed
+        assert read(changed).settings["initial-cluster"] == "$(A) b"
+
+    def test_prefix_is_followed_but_a_sidecar_that_names_the_data_dir_is_not_etcd(self) -> None:
+        raw = pod_of("[nice, -n, '5', etcd, --data-dir=/var/lib/etcd]")
+        assert read(manifest.edit(raw, {"initial-cluster": "a"}, PATH)).spec["command"][3:] == [
+            *("etcd", "--data-dir=/var/lib/etcd", "--initial-cluster=a")
+        ]
+        assert manifest.read(pod_of("[tini, --, backup, /var/lib/etcd]"), PATH) is None
+
     def test_backslash_continuations_are_supported(self) -> None:
         raw = pod_of(
             '["sh", "-c"]', more='\n    args: ["exec etcd \\\\\\n  --name=m1 \\\\\\n  --data-dir=/var/lib/etcd"]'
@@ -289,10 +302,13 @@ class TestShells:
     @pytest.mark.parametrize(
         "script",
         [
-            "mkfifo /tmp/p; (tee -a /var/log/etcd.log < /tmp/p &) ; exec /usr/local/bin/etcd > /tmp/p 2>&1",
             "exec etcd --name=$HOSTNAME",
-            "cd /\\netcd",
-            "if true; then etcd; fi",
+            "exec etcd --data-dir=${DIR:-/var/lib/etcd}",
+            ". /etc/settings; exec etcd --data-dir=/var/lib/etcd",
+            "rm -rf /var/lib/etcd/*; exec etcd --data-dir=/var/lib/etcd",
+            "cd /var/lib; mv etcd/member /tmp; exec etcd --data-dir=etcd",
+            "exec gosu 1000 etcd --data-dir=/var/lib/etcd",
+            "V=ETCD_INITIAL_CLUSTER; exec env $V=a etcd --data-dir=/var/lib/etcd",
         ],
     )
     def test_complex_script_is_detected_as_etcd_but_refused(self, script: str) -> None:

@@ -5,7 +5,6 @@ from pathlib import Path
 import pytest
 
 from requorum.base.errors import RequorumError
-from requorum.deployments import command, settings
 from requorum.deployments.config import MemberConfig
 from requorum.deployments.systemd import driver as systemd
 from requorum.deployments.systemd import exec_line, unitsettings
@@ -248,19 +247,3 @@ class TestChanges:
         assert env.read_text().startswith("# options\nOPTS=")
         assert "X=1\n" in env.read_text()
         assert "state=new" in (unit.folder / "default.requorum-r1").read_text()
-
-    @pytest.mark.parametrize(
-        "line",
-        ["/bin/sh -c 'exec etcd --name m1 --data-dir \"/my d\"'", "/usr/bin/env ETCD_NAME=m1 etcd --data-dir=/d"],
-    )
-    def test_rewritten_wrapper_command_has_only_the_requested_changes(self, unit: FakeUnit, line: str) -> None:
-        unit.lines = [f"ExecStart={line}"]
-        deployment = unit.show(" ".join(exec_line.split(line, escapes=True)), path=line.split()[0])
-        before = command.parse(deployment.argv, "unit")
-        changed = settings.with_flags(before.argv, {"data-dir": "/it's new $x"})
-        written = exec_line.join(before.with_argv(changed, {"ETCD_NAME": "m2"}))
-        unit.lines = [f"ExecStart={written}"]
-        rewritten = unit.show(" ".join(exec_line.split(written, escapes=True)), path=line.split()[0])
-        parsed = config(rewritten)
-        assert parsed.data_dir == "/it's new $x"
-        assert parsed.name == ("m2" if "env" in line else "m1")

@@ -6,24 +6,31 @@ preserve comments, order and quoting where possible.
 Keys are case-sensitive. Arguments and ``env`` values must be strings.
 """
 
+import copy
 import os
 import re
-from collections.abc import Mapping, Sequence
+from collections.abc import Callable, Iterator, Mapping, Sequence
 from dataclasses import dataclass, field
+from functools import partial
 from typing import Any
 
 from requorum.base.errors import RequorumError
+from requorum.base.shell.expansion import UNKNOWN
+from requorum.base.shell.words import SHELLS
 from requorum.deployments import command, hazards, hostfile, podvariables, settings
-from requorum.deployments.command import Command
 from requorum.deployments.goyaml import document, editing, kubeobject
 from requorum.deployments.hazards import SettingValue
 from requorum.deployments.podvariables import Node
+from requorum.deployments.wrappers import inline, rewriting
+from requorum.deployments.wrappers.tracing import Start
 
 PATH_SETTINGS = (
     *("data-dir", "wal-dir", "trusted-ca-file", "cert-file", "key-file"),
     *("peer-trusted-ca-file", "peer-cert-file", "peer-key-file", "config-file"),
 )
 """The etcd settings whose values are paths inside the container."""
+_TRIAL_CHANGES = dict.fromkeys(settings.EDITED, "a value's trial")
+"""Changes that show whether a run could edit a script. The value needs quotes, and differs from any real one."""
 _STRINGS = {kubeobject.ANY_KEY: str}
 _SECURITY = {"runAsUser": int, "runAsGroup": int, "runAsNonRoot": bool}
 _PROBE = dict.fromkeys(("failureThreshold", "initialDelaySeconds", "periodSeconds", "timeoutSeconds"), int)
@@ -102,7 +109,7 @@ def detect_etcd(raw: bytes, path: str) -> PodSummary | None:
         if kubeobject.type_field(data, "kind") != "Pod":
             return None
         pod = _require_mapping(data.get("spec"), path, "spec")
-        if not any(command.starts_etcd(_argv(item, path)) for item in _mapping_list(pod, "containers", path)):
+        if _etcd_container(pod, path) is None:
             return None
         metadata = _require_mapping(data.get("metadata") or {}, path, "metadata")
         return PodSummary(name=str(metadata.get("name") or ""), host_paths=tuple(_host_paths(pod, path).values()))
@@ -137,8 +144,8 @@ def mounts_of(raw: bytes, path: str, argv: Sequence[str]) -> dict[str, str]:
 def read(raw: bytes, path: str, node: Node | None = None) -> EtcdPod | None:
     """Parse etcd's pod manifest. Return None if the manifest does not run etcd.
 
-    ``node`` supplies values for the downward API. Raises RequorumError if the manifest is invalid or unsupported, or if
-    one of etcd's paths is not on a hostPath volume.
+    ``node`` supplies values for the downward API. Raises RequorumError if the manifest is invalid or unsupported, if a
+    run could not edit it, or if one of etcd's paths is not on a hostPath volume.
     """
     data = _load(raw, path)
     if kubeobject.type_field(data, "kind") != "Pod":
@@ -150,17 +157,16 @@ def read(raw: bytes, path: str, node: Node | None = None) -> EtcdPod | None:
     parsed = document.load(raw, path, detect_json=True)
     kubeobject.check(parsed, "v1", "Pod", _POD)
     metadata = data.get("metadata") or {}
-    variables = podvariables.resolve(container, metadata, node or Node(), path)
-    words = [variables.expand(word, f"the command of {path}") for word in _argv(container, path)]
-    etcd_command = command.parse(words, path)
-    environment = {**variables.resolved_values(), **etcd_command.environment}
-    locations = _Locations(parsed, pod["containers"].index(container), etcd_command)
-    if stray := settings.stray_argument(etcd_command.argv):
+    read_start = partial(_read_start, metadata=metadata, node=node or Node(), path=path)
+    start = read_start(container).start
+    environment = start.variables
+    locations = _Locations(parsed, pod["containers"].index(container), start)
+    if stray := settings.stray_argument(start.argv):
         raise RequorumError(
             f"{path}: etcd rejects the argument {stray!r}, which is neither a flag nor a flag's value",
             hint="boolean flags do not take a separate value; write `--flag` or `--flag=true`",
         )
-    flags = settings.parse_flags(etcd_command.argv)
+    flags = settings.parse_flags(start.argv)
     entries = [
         *(
             hazards.from_variable(name, value, locations.locate_variable(name))
@@ -169,9 +175,11 @@ def read(raw: bytes, path: str, node: Node | None = None) -> EtcdPod | None:
         ),
         *(hazards.from_flag(flag, locations.locate_flag(flag)) for flag in flags),
     ]
-    values = {**settings.from_variables(environment), **settings.from_flags(etcd_command.argv)}
+    values = {**settings.from_variables(environment), **settings.from_flags(start.argv)}
     if not values.get("config-file"):
-        values = settings.resolve_directories(values, str(container.get("workingDir") or ""), path)
+        values = settings.resolve_directories(values, "" if UNKNOWN in start.directory else start.directory, path)
+    # A run edits the manifest only after it has swapped the data, which is too late to refuse.
+    _change_settings(copy.deepcopy(container), _TRIAL_CHANGES, read_start, path)
     mounts = _host_mounts(pod, container, path)
     return EtcdPod(
         name=str(metadata.get("name") or ""),
@@ -189,23 +197,32 @@ def read(raw: bytes, path: str, node: Node | None = None) -> EtcdPod | None:
     )
 
 
+def _read_start(container: Mapping[str, Any], metadata: Mapping[str, Any], node: Node, path: str) -> inline.Reading:
+    """Return how a container starts etcd, once kubelet has expanded its command."""
+    variables = podvariables.resolve(container, metadata, node, path)
+    words = [variables.expand(word, f"the command of {path}") for word in _argv(container, path)]
+    return inline.read(words, variables.resolved_values(), str(container.get("workingDir") or ""), path)
+
+
 class _Locations:
     """An index of the manifest lines that define the etcd container's flags and variables."""
 
-    def __init__(self, parsed: document.Document, index: int, etcd_command: Command) -> None:
+    def __init__(self, parsed: document.Document, index: int, start: Start) -> None:
         container = parsed.root.value["spec"].items_of("containers")[index]
         self._words = [*container.items_of("command"), *container.items_of("args")]
         self._variables = {item.plain().get("name"): item.line for item in container.items_of("env")}
-        self._parsed, self._command = parsed, etcd_command
+        self._parsed, self._start = parsed, start
+        self._in_script = any(os.path.basename(str(word.plain())) in SHELLS for word in self._words)
 
     def locate_flag(self, flag: settings.Flag) -> str:
-        if self._command.shell:
+        wrapper_words = len(self._words) - len(self._start.argv)
+        if wrapper_words < 0 or (self._in_script and self._words[wrapper_words].plain() != self._start.argv[0]):
             return self._search(rf"--?{re.escape(flag.name)}(?![\w-])")
-        return f"{self._parsed.path}:{self._words[len(self._command.prefix) + flag.position].line}"
+        return f"{self._parsed.path}:{self._words[wrapper_words + flag.position].line}"
 
     def locate_variable(self, name: str) -> str:
         """Return the file and line of the variable's effective assignment."""
-        if name in self._command.environment:
+        if name in self._start.locations:
             return self._search(f"{name}=")
         return f"{self._parsed.path}:{self._variables[name]}"
 
@@ -237,46 +254,90 @@ def edit(raw: bytes, changes: Mapping[str, str], path: str, node: Node | None = 
         raise RequorumError(f"{path}: the manifest does not run etcd")
     parsed = document.load(raw, path, detect_json=True)
     data = parsed.root.plain()
-    _change_settings(data, {name: value.replace("$", "$$") for name, value in changes.items()}, path)
+    read_start = partial(_read_start, metadata=data.get("metadata") or {}, node=node or Node(), path=path)
+    _change_settings(_etcd_container(data["spec"], path), changes, read_start, path)
     return editing.edit(parsed, data)
 
 
-def _change_settings(data: Any, changes: Mapping[str, str], path: str) -> None:
-    container = _etcd_container(_require_mapping(data, path, "the document").get("spec") or {}, path)
-    etcd_command = command.parse(_argv(container, path), path)
-    variables = {settings.variable_name(name): name for name in changes}
-    flags = settings.from_flags(etcd_command.argv)
-    by_variable = set()
-    for variable in container.get("env") or []:
-        name = variables.get(str(variable.get("name")))
-        if name and name not in flags and settings.variable_name(name) not in etcd_command.environment:
-            variable["value"] = changes[name]
-            variable.pop("valueFrom", None)
-            by_variable.add(name)
-    remaining = {name: value for name, value in changes.items() if name not in by_variable}
-    if etcd_command.wrapped and remaining:
-        _change_wrapped(container, etcd_command, flags, remaining)
-        return
-    for name, value in remaining.items():
-        _set_flag(container, name, value)
+_Reader = Callable[[Mapping[str, Any]], inline.Reading]
 
 
-def _change_wrapped(
-    container: Any, etcd_command: Command, flags: Mapping[str, str], changes: Mapping[str, str]
-) -> None:
-    """Rewrite the container's command line to change the settings of an etcd started through a shell or ``env``."""
-    inline = {
-        settings.variable_name(name): value
-        for name, value in changes.items()
-        if name not in flags and settings.variable_name(name) in etcd_command.environment
-    }
-    argv = settings.with_flags(etcd_command.argv, {name: value for name, value in changes.items() if name in flags})
-    argv += [
-        f"--{name}={value}"
-        for name, value in changes.items()
-        if name not in flags and settings.variable_name(name) not in inline
-    ]
-    words = etcd_command.with_argv(argv, inline)
+def _change_settings(container: Any, changes: Mapping[str, str], read_start: _Reader, path: str) -> None:
+    words = _argv(container, path)
+    is_direct, flags = command.is_etcd_name(words[0]), settings.from_flags(words)
+    for name, value in changes.items():
+        if not is_direct:
+            container.update(_change_wrapped(container, name, value, read_start, path))
+        elif name in flags or not _set_variable(container, name, _escape(value)):
+            _set_flag(container, name, _escape(value))
+
+
+def _escape(value: str) -> str:
+    """Return a value in the form that kubelet does not expand."""
+    return value.replace("$", "$$")
+
+
+def _set_variable(container: Any, name: str, value: str) -> bool:
+    """Set a setting in the container's ``env``. Return False if it is not there."""
+    entries = [entry for entry in container.get("env") or [] if entry.get("name") == settings.variable_name(name)]
+    for entry in entries:
+        entry["value"] = value
+        entry.pop("valueFrom", None)
+    return bool(entries)
+
+
+def _change_wrapped(container: Any, name: str, value: str, read_start: _Reader, path: str) -> Any:
+    """Return a copy of the container in which etcd gets the new value, and everything else runs as before."""
+    before, variable = read_start(container), settings.variable_name(name)
+    flags, variables = _settings_of(before.start)
+    # etcd refuses to start if a setting is both a flag and a variable, even an empty one.
+    as_variable = variable in variables and name not in flags
+    if (variables[variable] if as_variable else flags.get(name)) == value:
+        return container
+    if as_variable:
+        variables[variable] = value
+    else:
+        flags[name] = value
+    for guess in _guesses(container, name, _escape(value), as_variable, path):
+        try:
+            after = read_start(guess)
+        except RequorumError:
+            continue
+        if _settings_of(after.start) == (flags, variables) and _rest_of(after) == _rest_of(before):
+            return guess
+    raise inline.refusal(_argv(container, path), path, f"a run could not change {name} without other effects")
+
+
+def _settings_of(start: Start) -> tuple[dict[str, str], dict[str, str]]:
+    variables = {name: value for name, value in start.variables.items() if settings.flag_name(name)}
+    return settings.from_flags(start.argv), variables
+
+
+def _rest_of(reading: inline.Reading) -> tuple[object, ...]:
+    """Return what an edit must not change. A script may print the settings, so the words of ``echo`` may differ."""
+    start = reading.start
+    others = {words for words in reading.others if words[0] not in ("echo", "printf")}
+    return start.argv[0], settings.stray_argument(start.argv), start.directory, others
+
+
+def _guesses(container: Any, name: str, value: str, as_variable: bool, path: str) -> Iterator[Any]:
+    """Yield copies of the container that might give etcd a new value."""
+    words = _argv(container, path)
+    if as_variable:
+        commands = rewriting.with_variable(words, settings.variable_name(name), value)
+    else:
+        commands = rewriting.with_flag(words, name, value)
+    for changed in commands:
+        guess = copy.deepcopy(container)
+        _set_command(guess, changed)
+        yield guess
+    guess = copy.deepcopy(container)
+    if as_variable and _set_variable(guess, name, value):
+        yield guess
+
+
+def _set_command(container: Any, words: list[str]) -> None:
+    """Replace the container's command line, keeping its division into ``command`` and ``args``."""
     position = len(container.get("command") or [])
     if position and container.get("args") and len(words) > position:
         container["command"], container["args"] = words[:position], words[position:]
@@ -308,9 +369,16 @@ def _mapping_list(data: Mapping[str, Any], key: str, path: str) -> list[Any]:
 
 def _etcd_container(pod: Mapping[str, Any], path: str) -> Any:
     """Return the container whose command or shell script starts etcd, or None."""
-    return next(
-        (item for item in _mapping_list(pod, "containers", path) if command.starts_etcd(_argv(item, path))), None
-    )
+    containers = _mapping_list(pod, "containers", path)
+    for container in containers:
+        if command.mentions_etcd(_argv(container, path)):
+            return container
+    for container in containers:
+        entries = container.get("env") if isinstance(container.get("env"), list) else []
+        variables = {str(it.get("name")): str(it.get("value") or UNKNOWN) for it in entries if isinstance(it, dict)}
+        if inline.starts_member(_argv(container, path), variables):
+            return container
+    return None
 
 
 def _argv(container: Mapping[str, Any], path: str) -> list[str]:

@@ -25,6 +25,10 @@ _LISTENERS = {
 """The settings with URLs that etcd binds at its start, and their defaults."""
 
 
+EDITED = ("initial-cluster", "initial-cluster-state", "initial-cluster-token", "quota-backend-bytes")
+"""The settings that runs change."""
+
+
 def variable_name(flag: str) -> str:
     """Return the environment variable for a flag, such as ``ETCD_DATA_DIR`` for ``data-dir``."""
     return "ETCD_" + flag.upper().replace("-", "_")

@@ -13,8 +13,12 @@ UNKNOWN = "\0"
 """The placeholder for computed text. No real argument or variable can contain it."""
 _BREAK = "\x1f"
 """The boundary between two fields."""
+_MARK_WILDCARDS, _UNMARK_WILDCARDS = str.maketrans("*?", "\x1d\x1e"), str.maketrans("\x1d\x1e", "*?")
+"""The marks tell an unquoted wildcard from a quoted one until its field is complete."""
 _MAX_WORD = 1 << 16
 _NAME = re.compile(r"[A-Za-z_]\w*|[0-9@*#?$!-]")
+_CONTINUED_NAME = re.compile(r"\$(?:\\\n|\w+(?:\\\n)+\w)")
+"""A reference to a variable that continues on the next line."""
 _PARAMETER = re.compile(r"(\w+|[@*#?$!-])(?:\[([@*0])\])?(?:(:?)([-=+?])(.*))?", re.DOTALL)
 _REMOVAL = re.compile(r"(\w+)(##?|%%?)((?:[\w*?./:=,-]|\[[!^]?[\w-]+\]){1,64})", re.ASCII)
 """The removal of a prefix or suffix, with which scripts take a pod's ordinal from its name."""
@@ -35,6 +39,7 @@ class State:
     - ``succeeded``: whether the last command succeeded, or None if that is unknown
     - ``output``: the text printed so far inside a command substitution, or None outside of one
     - ``leaving``: the statement that makes the shell skip the following commands
+    - ``has_hidden_variables``: whether an image or a profile may have set variables that are not in ``variables``
     - ``shadowed``: the values that the current function's local variables hide
     """
 
@@ -48,6 +53,7 @@ class State:
     file: str = ""
     user: str = ""
     exports_all: bool = False
+    has_hidden_variables: bool = False
     succeeded: bool | None = True
     output: str | None = None
     leaving: Literal["", "return", "break"] = ""
@@ -97,13 +103,13 @@ class Expander:
                     fields.append(None)
                 if part or quoted:
                     fields[-1] = (fields[-1] or "") + part
-        return [text for text in fields if text is not None]
+        return [_with_wildcards(text) for text in fields if text is not None]
 
     def _split(self, text: str) -> list[str]:
         separators = (self.state.variables.get("IFS") or (" \t\n",))[0]
         if separators.strip():
             raise Opaque("the script changes IFS")
-        return re.split(f"[{separators}{_BREAK}]", re.sub(r"[*?]|\{[^{}]*\}", UNKNOWN, text))
+        return re.split(f"[{separators}{_BREAK}]", re.sub(r"\{[^{}]*\}", UNKNOWN, text).translate(_MARK_WILDCARDS))
 
     def _pieces(self, word: str, quoted: bool = False) -> Iterator[tuple[str, bool]]:
         """Yield each expanded part of a word, and whether it is quoted."""
@@ -125,6 +131,8 @@ class Expander:
             elif word.startswith(("$(", "${") if quoted else ("$(", "${", "$'"), position):
                 end = end_of_group(word, position + 1)
                 yield from self._group(word[position + 1], word[position + 2 : end - 1], quoted)
+            elif _CONTINUED_NAME.match(word, position):
+                yield UNKNOWN, quoted
             elif char == "$" and (name := _NAME.match(word, end)):
                 end = name.end()
                 yield from self._parameter(name[0], quoted)
@@ -179,7 +187,15 @@ class Expander:
             "PWD": (state.directory,),
             "BASH_SOURCE": (state.file,),
         }
-        return special.get(name, (UNKNOWN,) if _PRESET.fullmatch(name) else ())
+        may_be_set = state.has_hidden_variables or _PRESET.fullmatch(name)
+        return special.get(name, (UNKNOWN,) if may_be_set else ())
+
+
+def _with_wildcards(text: str) -> str:
+    """Expand a field's wildcards. A flag such as ``--controllers=*`` matches no file, so the shell leaves it alone."""
+    if text.startswith("--"):
+        return text.translate(_UNMARK_WILDCARDS)
+    return re.sub("[\x1d\x1e]", UNKNOWN, text)
 
 
 def _without(value: str, operator: str, pattern: str) -> str:

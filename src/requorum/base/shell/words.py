@@ -9,6 +9,7 @@ import re
 from collections.abc import Iterator
 from dataclasses import dataclass
 
+SHELLS = ("sh", "bash", "dash", "ash", "zsh", "ksh", "busybox")
 _BLANK = re.compile(r"(?:[ \t]|\\\n|#[^\n]*)*")
 REDIRECT = re.compile(r"\d*(?:<<<|<<-?|>>|[<>]&|>\||[<>](?!\())|&>>?")
 OPERATOR = re.compile(rf"{REDIRECT.pattern}|&&|\|[|&]|;;|[;&|()\n]")
@@ -83,40 +84,36 @@ def _end_of_word(text: str, position: int) -> int:
 
 @dataclass(frozen=True)
 class SimpleCommand:
-    """A command's words with their quotes, the files that it writes to, and the offset of its first word.
+    """A command's words with their quotes, and the files that it writes to.
 
-    ``after`` is the operator that precedes it, such as ``&&``. ``redirects`` says whether it has any redirection.
+    ``offsets`` has the position of each word in the script.
     """
 
     words: tuple[str, ...]
     outputs: tuple[str, ...]
-    start: int
-    after: str
-    redirects: bool
+    offsets: tuple[int, ...]
 
 
 def simple_commands(text: str) -> Iterator[SimpleCommand]:
     """Yield a script's commands in the order of the text, whatever conditions and loops they are in. Raises Opaque."""
     words: list[str] = []
     outputs: list[str] = []
-    start, after, redirect, redirects = 0, "", "", False
+    offsets: list[int] = []
+    redirect = ""
     for offset, token in (*tokens_with_offsets(text), (len(text), _NEWLINE)):
         if REDIRECT.fullmatch(token):
-            redirect, redirects = token, True
+            redirect = token
         elif OPERATOR.fullmatch(token):
-            if words or redirects:
-                yield SimpleCommand(tuple(words), tuple(outputs), start, after, redirects)
-            if words or token != _NEWLINE:  # a line may end with `&&`
-                after = token
-            words, outputs, redirect, redirects = [], [], "", False
+            if words or outputs:
+                yield SimpleCommand(tuple(words), tuple(outputs), tuple(offsets))
+            words, outputs, offsets, redirect = [], [], [], ""
         elif redirect:
             if ">" in redirect:
                 outputs.append(token)
             redirect = ""
         elif words or token not in _KEYWORDS:
-            if not words:
-                start = offset
             words.append(token)
+            offsets.append(offset)
 
 
 def unquote(word: str) -> str:

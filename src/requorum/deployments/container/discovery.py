@@ -1,30 +1,44 @@
 """Discover the container that a systemd unit starts, and translate etcd's paths in it to host paths.
 
-The ``run`` command comes from the unit or from the end of a wrapper script. The container engine supplies
+The ``run`` command comes from the unit or from its wrappers. The container engine supplies
 the image's defaults and the volume locations. No container is started, and unsupported setups are rejected.
 """
 
 import json
 import os
 import posixpath
+import re
 from collections.abc import Mapping
 from dataclasses import replace
 from typing import Any
 from urllib.parse import urlsplit
 
 from requorum.base.errors import RequorumError
+from requorum.base.shell.expansion import UNKNOWN
+from requorum.base.shell.words import Opaque
 from requorum.deployments import command, hostfile, settings
 from requorum.deployments.config import MemberConfig
 from requorum.deployments.container import options, restarts
 from requorum.deployments.container.values import ContainerDeployment, RunCommand
-from requorum.deployments.systemd import exec_line, unitfile, unitsettings
+from requorum.deployments.systemd import unitfile, unitsettings
 from requorum.deployments.systemd.unitsettings import Invocation
 from requorum.deployments.systemd.values import SystemdDeployment
+from requorum.deployments.wrappers import inline
+from requorum.deployments.wrappers.tracing import Goal, Start, Tracer
 from requorum.hosts.connection import Connection
 from requorum.hosts.system import commands
 
 ENGINE_SECONDS = 30.0
 _REMOTE_ENGINE_VARIABLES = ("DOCKER_HOST", "DOCKER_CONTEXT", "CONTAINER_HOST", "CONTAINER_CONNECTION")
+_ENGINE = Goal(
+    name="a container engine",
+    pattern="|".join(("etcd", *options.ENGINES)),
+    matches=lambda words: os.path.basename(words[0]) in command.ENGINES,
+    allows_profile=True,
+)
+_ENGINE_VARIABLE = re.compile("DOCKER_|CONTAINER")
+_OTHER_STARTS = {"start", "restart", "create", "compose"}
+"""The subcommands that may start a container whose settings the ``run`` command does not show."""
 _CLIENT_TLS_VARIABLES = ("ETCDCTL_CACERT", "ETCDCTL_CERT", "ETCDCTL_KEY")
 
 
@@ -35,29 +49,68 @@ def find_container(host: Connection, unit: SystemdDeployment) -> SystemdDeployme
     """
     if not unit.starts_container:
         return unit
+    tracer = Tracer(host, goal=_ENGINE)
     try:
-        variables = unitsettings.environment(host, unit).variables
-        words, location = _engine_command(host, unit, variables)
-        return _build_deployment(host, unit, options.parse(words, location), location, variables) if words else unit
+        if (start := _engine_start(host, unit, tracer)) is None:
+            return unit
+        deployment = _build_deployment(
+            host, unit, options.parse([*start.argv], start.file), start.file, start.variables
+        )
+        scripts = tuple(path for path in tracer.scripts if path != start.file or path not in unit.argv[:1])
+        deployment = replace(deployment, service=replace(deployment.service, scripts=scripts))
+        _require_repeatable(host, deployment, start, tracer)
+    except Opaque as err:
+        if (path := unit.argv[0]) in tracer.scripts:
+            refusal = inline.script_refusal(path, tracer.scripts[path], path, str(err))
+        else:
+            refusal = inline.refusal(unit.argv, unit.exec_at, str(err))
+        return replace(unit, odd=f"{refusal.message}\n{refusal.hint}")
     except RequorumError as err:
         return replace(unit, odd=f"{err.message}\n{err.hint}")
+    return deployment
 
 
-def _engine_command(host: Connection, unit: SystemdDeployment, variables: Mapping[str, str]) -> tuple[list[str], str]:
-    """Return the container engine command that the unit runs, and where that command is defined.
+def _engine_start(host: Connection, unit: SystemdDeployment, tracer: Tracer) -> Start | None:
+    """Return the command that creates the unit's container, or None if it runs no supported engine.
 
-    The command is empty if the unit does not run a supported engine.
+    Without a ``run`` command, return the engine's last one. Raises Opaque unless the result is certain.
     """
-    words = exec_line.expand(unit.argv, variables) if unit.expands else list(unit.argv)
-    location = unit.exec_at
-    if os.path.basename(words[0]) in command.SHELLS:
-        words = [*command.read_script(words[2], words[0], location).words] if len(words) == 3 else []
-    elif os.path.basename(words[0]) not in command.ENGINES:
-        location = words[0]
-        script = hostfile.read(host, location).decode(errors="replace")
-        words = [*command.read_script(script, location, location, words[1:]).words]
-    words = words[1:] if words[:1] == ["exec"] else words
-    return (words, location) if words and os.path.basename(words[0]) in options.ENGINES else ([], location)
+    words, variables, directory = unitsettings.start_command(host, unit, unitsettings.environment(host, unit).variables)
+    starts = tracer.find_starts(words, variables, directory, unit.exec_at)
+    starts = [start for start in starts if os.path.basename(start.argv[0]) in options.ENGINES]
+    runs = [start for start in starts if "run" in start.argv]
+    if not runs:
+        return starts[-1] if starts else None
+    run = runs[0]
+    for other in starts:
+        if other not in runs and _OTHER_STARTS.isdisjoint(other.argv):
+            continue
+        if (other.argv, other.variables, other.directory) != (run.argv, run.variables, run.directory):
+            raise Opaque("the script starts containers in several ways")
+    if UNKNOWN in "".join(run.argv):
+        raise Opaque("the script computes the container's arguments")
+    if run.user:
+        raise Opaque("the container engine runs as another user")
+    for name in filter(_ENGINE_VARIABLE.match, run.locations):
+        if name in run.variables:  # requorum's own calls would not get it
+            raise Opaque(f"the script sets {name}, which may select another container engine")
+    return run
+
+
+def _require_repeatable(host: Connection, deployment: ContainerDeployment, start: Start, tracer: Tracer) -> None:
+    """Raise Opaque unless the next start uses the files as requorum reads and writes them."""
+    unit = deployment.service
+    if os.path.basename(unit.argv[0]) in command.ENGINES:
+        return
+    is_relative = any(not path.startswith("/") for path in deployment.run.all("env-file"))
+    if is_relative and start.directory != (unit.working_dir or "/"):
+        raise Opaque("the script changes its directory, and names an env file by a relative path")
+    tracer.require_untouched(path.lstrip("-") for path in unit.env_files)
+    tracer.require_untouched(source for _, source in deployment.mounts if source != "/")
+    # The deployment lists the container's env files among the unit's, so later readings see their variables too.
+    again = _engine_start(host, unit, Tracer(host, goal=_ENGINE))
+    if again is None or again.argv != start.argv:
+        raise Opaque("the script uses a variable that the container's env file sets to another value")
 
 
 def _build_deployment(
@@ -106,10 +159,9 @@ def _build_deployment(
         env_files=tuple(dict.fromkeys((*unit.env_files, *env_files))),
     )
     invocation = read_invocation(host, replace(deployment, service=unit))
-    config = settings.from_flags(invocation.command.argv).get("config-file") or invocation.variables.get(
-        "ETCD_CONFIG_FILE", ""
-    )
-    return replace(deployment, service=replace(unit, config=_host_path(deployment, config) if config else ""))
+    config = settings.from_flags(invocation.argv).get("config-file") or invocation.variables.get("ETCD_CONFIG_FILE", "")
+    config = _host_path(deployment, invocation, config) if config else ""
+    return replace(deployment, service=replace(unit, config=config))
 
 
 def _inspect(host: Connection, run: RunCommand, location: str, kind: str, name: str) -> dict[str, Any]:
@@ -164,18 +216,29 @@ def read_invocation(host: Connection, deployment: ContainerDeployment) -> Invoca
         lines += [(f"{path}:{number}", line) for number, line in options.env_assignments(raw, engine, path)]
     lines += [(deployment.run_at, line) for line in deployment.run.all("env")]
     inherits = any("=" not in line for _, line in lines)
-    inherited = unitsettings.environment(host, deployment.service).variables if inherits else {}
+    inherited = _engine_variables(host, deployment) if inherits else {}
     for location, line in lines:
         assigned = options.resolve_env(line, engine, inherited)
         values.update(assigned)
         locations.update(dict.fromkeys(assigned, location))
-    for (
-        name
-    ) in _CLIENT_TLS_VARIABLES:  # these may be host paths, meant for an etcdctl on the host that shares the env file
-        if values.get(name) and not any(values[name].startswith(f"{target}/") for target, _ in deployment.mounts):
-            del values[name]
-    etcd_command = command.parse(deployment.command, deployment.run_at)
-    return Invocation(command=etcd_command, variables={**values, **etcd_command.environment}, locations=locations)
+    start = inline.read(deployment.command, values, deployment.folder, deployment.run_at).start
+    variables = {name: value for name, value in start.variables.items() if UNKNOWN not in value}
+    # These may be host paths, meant for an etcdctl on the host that shares the env file.
+    for name in _CLIENT_TLS_VARIABLES:
+        if variables.get(name) and not any(variables[name].startswith(f"{target}/") for target, _ in deployment.mounts):
+            del variables[name]
+    return Invocation(argv=start.argv, variables=variables, locations=locations, directory=start.directory)
+
+
+def _engine_variables(host: Connection, deployment: ContainerDeployment) -> Mapping[str, str]:
+    """Return the variables that the engine is started with, from which ``--env NAME`` takes its value."""
+    try:
+        start = _engine_start(host, deployment.service, Tracer(host, goal=_ENGINE))
+    except Opaque as err:
+        raise inline.refusal(deployment.service.argv, deployment.run_at, str(err)) from err
+    if start is None:
+        raise RequorumError(f"{deployment.run_at}: the command does not start a supported container")
+    return start.variables
 
 
 def env_files(deployment: ContainerDeployment) -> list[str]:
@@ -188,16 +251,15 @@ def read_config(host: Connection, deployment: ContainerDeployment) -> MemberConf
 
     Raises RequorumError if the configuration is unreadable, unsupported or incomplete.
     """
-    unit = replace(deployment.service, working_dir=deployment.folder)
+    invocation = read_invocation(host, deployment)
+    unit = replace(deployment.service, working_dir=invocation.directory)
     paths: dict[str, str] = {}
 
     def on_host(path: str) -> str:
-        paths[path] = _host_path(deployment, path)
+        paths[path] = _host_path(deployment, invocation, path)
         return paths[path]
 
-    config = unitsettings.build_config(
-        host, read_invocation(host, deployment), unit, lambda _: deployment.run_at, on_host
-    )
+    config = unitsettings.build_config(host, invocation, unit, lambda _: deployment.run_at, on_host)
     data_dir = posixpath.normpath(next(path for path, host_path in paths.items() if host_path == config.data_dir))
     for target, source in deployment.mounts:
         if target.startswith(f"{data_dir}/") and source != config.wal_dir:
@@ -224,5 +286,5 @@ def _require_published_ports(deployment: ContainerDeployment, config: MemberConf
             )
 
 
-def _host_path(deployment: ContainerDeployment, path: str) -> str:
-    return options.host_path(posixpath.join(deployment.folder, path), deployment.mounts, deployment.run_at)
+def _host_path(deployment: ContainerDeployment, invocation: Invocation, path: str) -> str:
+    return options.host_path(posixpath.join(invocation.directory, path), deployment.mounts, deployment.run_at)

@@ -76,7 +76,9 @@ def change_settings(host: Connection, deployment: ContainerDeployment, run: str,
 def _with_script(deployment: ContainerDeployment) -> SystemdDeployment:
     """Return the container's unit, with the wrapper script among the files that a run may change."""
     service = deployment.service
-    return replace(service, scripts=(deployment.run_at,)) if deployment.run_at in service.argv[:1] else service
+    if deployment.run_at in service.argv[:1]:
+        return replace(service, scripts=(deployment.run_at, *service.scripts))
+    return service
 
 
 def read_written(host: Connection, unit: SystemdDeployment) -> Written:
@@ -85,7 +87,7 @@ def read_written(host: Connection, unit: SystemdDeployment) -> Written:
     if not isinstance(found, ContainerDeployment):
         raise RequorumError(f"{unit.exec_at}: the command does not start a supported container")
     invocation, run = discovery.read_invocation(host, found), found.run
-    argv, engine = invocation.command.argv, Path(run.engine[0]).name
+    argv, engine = invocation.argv, Path(run.engine[0]).name
     others = [
         (name, value)
         for name, value in run.options
@@ -94,7 +96,7 @@ def read_written(host: Connection, unit: SystemdDeployment) -> Written:
     return Written(
         flags=settings.from_flags(argv),
         variables=settings.from_variables(invocation.variables),
-        rest=(run.engine, run.image, others, argv[0], settings.stray_argument(argv)),
+        rest=(run.engine, run.image, others, argv[0], settings.stray_argument(argv), invocation.directory),
         files=_with_script(found).files,
         env_files=tuple(discovery.env_files(found)),
         edit_env_file=lambda text, changes: hostfile.decode(

@@ -1,6 +1,5 @@
 """Find and inspect the systemd units that run Kubernetes components."""
 
-import contextlib
 import itertools
 import os
 from collections.abc import Sequence
@@ -8,12 +7,12 @@ from pathlib import Path
 
 from requorum.base.errors import RequorumError, Unreachable
 from requorum.deployments import kubelet
-from requorum.deployments.command import ENGINES, SHELLS
+from requorum.deployments.command import ENGINES
 from requorum.deployments.controlplane import programs, scripts
 from requorum.deployments.controlplane.programs import Launch, State
 from requorum.deployments.controlplane.values import Service
 from requorum.hosts.connection import Connection
-from requorum.hosts.system import commands, files, systemd
+from requorum.hosts.system import commands, systemd
 
 USUAL = {f"{program}.service": program for program in programs.PROGRAMS}
 """The units that count as a component whatever their command is."""
@@ -21,7 +20,6 @@ _DIRECTORIES = (
     *("/etc/systemd/system", "/run/systemd/system", "/run/systemd/generator"),
     *("/usr/local/lib/systemd/system", "/usr/lib/systemd/system", "/lib/systemd/system"),
 )
-_SCRIPT_BYTES = 1 << 16
 
 
 def find(host: Connection) -> list[Service]:
@@ -64,9 +62,10 @@ def read_launch(host: Connection, service: Service) -> Launch:
 
 def launch_of(host: Connection, unit: systemd.Unit) -> Launch:
     """Return how a unit starts its program, after expanding variables and looking into a start script."""
+    directory = os.path.join("/", unit.working_dir.lstrip("!"))
     try:
         words, variables = kubelet.read_command(host, unit)
-        argv = _from_script(host, scripts.unwrap(words, variables), variables)
+        argv = scripts.unwrap(words, variables, host, directory)
         problem = scripts.problem_of(argv)
     except Unreachable:
         raise
@@ -76,19 +75,7 @@ def launch_of(host: Connection, unit: systemd.Unit) -> Launch:
         return Launch(argv=argv, mounts=_volumes(argv), problem=problem)
     if not argv[1:] and any(word.startswith("$") for word in unit.argv):
         problem = f"no environment file of {unit.name} sets its arguments"
-    directory = os.path.join("/", unit.working_dir.lstrip("!"))
     return Launch(argv=argv, directory=directory, mounts=(("/", unit.root or "/"),), problem=problem)
-
-
-def _from_script(host: Connection, argv: tuple[str, ...], variables: dict[str, str]) -> tuple[str, ...]:
-    """Return the component's command in the script file that ``argv`` runs, or else ``argv``."""
-    through_shell = bool(argv) and os.path.basename(argv[0]) in SHELLS
-    path, *arguments = argv[through_shell:] or ("",)
-    with contextlib.suppress(OSError):
-        if path.startswith("/") and (through_shell or host.call(files.read_head, Path(path), 2) == b"#!"):
-            text = host.call(files.read_head, Path(path), _SCRIPT_BYTES).decode(errors="replace")
-            return scripts.find_command(text, variables, arguments) or argv
-    return argv
 
 
 def _volumes(argv: Sequence[str]) -> tuple[tuple[str, str], ...]:

@@ -5,7 +5,7 @@ from dataclasses import replace
 from pathlib import Path
 
 from requorum.base.errors import RequorumError
-from requorum.deployments import command, name_resolution, settings
+from requorum.deployments import name_resolution, settings
 from requorum.deployments.config import MemberConfig
 from requorum.deployments.container import options
 from requorum.deployments.container.engines import Container
@@ -34,7 +34,7 @@ def read(host: Connection, container: Container, start: Start) -> MemberConfig:
         for name, value in start.variables.items()
         if name.startswith("ETCD_") or (name.startswith("ETCDCTL_") and entrypoint.is_mounted(value, start.paths))
     }
-    invocation = unitsettings.Invocation(command=command.Command(argv=start.argv), variables=variables, locations={})
+    invocation = unitsettings.Invocation(argv=start.argv, variables=variables, locations={})
     origin = SystemdDeployment(unit=title, exec_at=title, working_dir=start.folder)
     config = unitsettings.build_config(host, invocation, origin, lambda _: title, on_host)
     for target, source in container.mounts:

@@ -66,7 +66,8 @@ def read(host: Connection, container: Container) -> Start:
     if posixpath.basename(start.argv[0]) == "kolla_start":
         start = _follow_kolla(host, container, start)
     start = _follow_wrappers(host, container, start)
-    return replace(start, argv=command.parse(start.argv, container.title).argv)  # this rejects a proxy
+    command.refuse_proxy(start.argv, container.title)
+    return start
 
 
 def without_init(argv: Sequence[str]) -> tuple[str, ...]:

@@ -91,7 +91,7 @@ def lift_fence(
     environment variables, so they cannot override a flag or a config file.
     """
     change_settings(host, deployment, run, changes)
-    flags = settings.from_flags(unitsettings.read_invocation(host, deployment).command.argv)
+    flags = settings.from_flags(unitsettings.read_invocation(host, deployment).argv)
     lines = [f"{settings.variable_name(name)}={value}\n" for name, value in temporary.items() if name not in flags]
     host.call(systemd.release, [deployment.unit], "" if deployment.config else "".join(lines))
     if deployment.observed:
@@ -246,7 +246,7 @@ def _flag_problem(host: Connection, deployment: SystemdDeployment) -> str:
     The check runs etcd with ``--version`` added. etcd then parses its flags and exits without starting a server or
     reading any variable or file.
     """
-    argv = unitsettings.read_invocation(host, deployment).command.argv
+    argv = unitsettings.read_invocation(host, deployment).argv
     if not argv[0]:  # the journal does not show the binary
         return ""
     flags = [flag for flag in settings.parse_flags(argv) if flag.name != "version"]

@@ -24,8 +24,6 @@ from requorum.deployments.wrappers import programs
 from requorum.hosts.connection import Connection
 from requorum.hosts.system import files
 
-EDITED = ("initial-cluster", "initial-cluster-state", "initial-cluster-token", "quota-backend-bytes")
-"""The settings that runs change."""
 _RELATED = ("initial-cluster", "initial-cluster-state", "initial-advertise-peer-urls", "advertise-client-urls")
 ANCHORS = (*_RELATED, "name", "data-dir")
 """The settings beside which a missing one is added, best first."""

@@ -1,7 +1,8 @@
 """Examine the drop-in to which earlier releases copied a unit's ExecStart. It hides later edits of the unit."""
 
 from requorum.deployments.config import Hazard
-from requorum.deployments.systemd.editing import EDITED, Draft, Reader, Written, is_same
+from requorum.deployments.settings import EDITED
+from requorum.deployments.systemd.editing import Draft, Reader, Written, is_same
 from requorum.deployments.systemd.values import SystemdDeployment
 from requorum.deployments.wrappers import programs
 from requorum.hosts.connection import Connection

@@ -9,8 +9,8 @@ from collections.abc import Iterator, Mapping, Sequence
 from dataclasses import dataclass, replace
 
 from requorum.base.errors import RequorumError
+from requorum.base.shell.words import SHELLS
 from requorum.deployments import hostfile
-from requorum.deployments.command import SHELLS
 from requorum.deployments.systemd import exec_line
 from requorum.deployments.systemd.values import SystemdDeployment
 from requorum.hosts.connection import Connection

@@ -14,11 +14,10 @@ from requorum.base.errors import RequorumError, Unreachable
 from requorum.base.shell.expansion import UNKNOWN
 from requorum.base.shell.words import Opaque
 from requorum.deployments import command, envfile, hazards, hostfile, settings
-from requorum.deployments.command import Command
 from requorum.deployments.config import Hazard, MemberConfig
 from requorum.deployments.flagnames import KNOWN
 from requorum.deployments.systemd import computed, exec_line, unitfile
-from requorum.deployments.systemd.editing import EDITED, Written
+from requorum.deployments.systemd.editing import Written
 from requorum.deployments.systemd.values import SystemdDeployment
 from requorum.deployments.wrappers import programs
 from requorum.deployments.wrappers.tracing import Start, Tracer
@@ -74,13 +73,11 @@ def build_deployment(host: Connection, unit: Unit) -> SystemdDeployment:
     except RequorumError as err:
         in_container = not deployment.odd and isinstance(err, command.InContainer)
         return replace(deployment, odd=deployment.odd or f"{err.message}\n{err.hint}", starts_container=in_container)
-    config = settings.from_flags(invocation.command.argv).get("config-file") or invocation.variables.get(
-        "ETCD_CONFIG_FILE", ""
-    )
+    config = settings.from_flags(invocation.argv).get("config-file") or invocation.variables.get("ETCD_CONFIG_FILE", "")
     config = unitfile.resolve_path(invocation.directory, config) if config else ""
     return replace(
         deployment,
-        etcd=invocation.command.argv[0] or "etcd",
+        etcd=invocation.argv[0] or "etcd",
         user=invocation.user if unit.user == "root" and invocation.user not in ("", "0") else unit.user,
         config=config,
         fixed=config in trace.tracer.written if config else computed.hides_state(trace.start),
@@ -106,7 +103,7 @@ class Invocation:
     - ``notes``: the origin of any computed settings
     """
 
-    command: Command
+    argv: tuple[str, ...]
     variables: Mapping[str, str]
     locations: Mapping[str, str]
     skipped: tuple[envfile.Rejected, ...] = ()
@@ -148,12 +145,8 @@ def _trace(host: Connection, deployment: SystemdDeployment) -> _Trace:
         raise RequorumError(message, hint=hint or "configure etcd directly in its unit or env file")
     command.refuse_container(deployment.argv, deployment.exec_at)
     found = environment(host, deployment)
-    variables, tracer = found.variables, Tracer(host)
-    words = exec_line.expand(deployment.argv, variables) if deployment.expands else list(deployment.argv)
-    if words and not programs.is_etcd(host, words[0]):  # a script may use variables that the deployment omits
-        assigned = unitfile.assigned_variables(unitfile.read_files(host, deployment.unit_files), deployment.unit)
-        variables = unitfile.without_unset(assigned, deployment.unset) | variables
-    directory = UNKNOWN if deployment.working_dir.startswith("~") else deployment.working_dir or "/"
+    tracer = Tracer(host)
+    words, variables, directory = start_command(host, deployment, found.variables)
     try:
         start = tracer.trace(words, variables, directory, deployment.exec_at)
     except Opaque as err:
@@ -161,6 +154,20 @@ def _trace(host: Connection, deployment: SystemdDeployment) -> _Trace:
         return _Trace(None, str(err), tracer, found)
     command.refuse_proxy(start.argv, deployment.exec_at)
     return _Trace(start, "", tracer, found)
+
+
+def start_command(
+    host: Connection, deployment: SystemdDeployment, variables: Mapping[str, str]
+) -> tuple[list[str], Mapping[str, str], str]:
+    """Return the words, variables and directory with which systemd starts a unit that has this environment."""
+    words = exec_line.expand(deployment.argv, variables) if deployment.expands else list(deployment.argv)
+    is_engine = bool(words) and Path(words[0]).name in command.ENGINES
+    # A script may use variables that the deployment omits.
+    if words and not is_engine and not programs.is_etcd(host, words[0]):
+        assigned = unitfile.assigned_variables(unitfile.read_files(host, deployment.unit_files), deployment.unit)
+        variables = {**unitfile.without_unset(assigned, deployment.unset), **variables}
+    directory = UNKNOWN if deployment.working_dir.startswith("~") else deployment.working_dir or "/"
+    return words, variables, directory
 
 
 def _refuse_other_root(words: list[str], scripts: Mapping[str, str], location: str) -> None:
@@ -177,7 +184,7 @@ def _refuse_other_root(words: list[str], scripts: Mapping[str, str], location: s
 def _invocation(trace: _Trace, deployment: SystemdDeployment) -> Invocation:
     start, notes = computed.complete(trace.start, deployment, trace.reason)
     return Invocation(
-        command=Command(argv=start.argv),
+        argv=start.argv,
         variables=start.variables,
         locations={**trace.environment.locations, **start.locations},
         skipped=trace.environment.skipped,
@@ -199,7 +206,7 @@ def read_written(host: Connection, deployment: SystemdDeployment) -> Written:
     env_files = tuple(path.lstrip("-") for path in deployment.env_files)
     prefix = takewhile(lambda word: word != start.argv[0] and not re.search(r"[ =$]|^--", word), deployment.argv)
     # Even an empty variable conflicts with its flag, so it must be filled in.
-    empty = {name: "" for name in EDITED if start.variables.get(settings.variable_name(name)) == ""}
+    empty = {name: "" for name in settings.EDITED if start.variables.get(settings.variable_name(name)) == ""}
     return Written(
         flags=settings.from_flags(start.argv),
         # A variable that etcd does not know may be the very one that a flag expands.
@@ -266,7 +273,7 @@ def build_config(
     ``locate_flag`` returns the location of a flag. ``to_host_path`` translates a path in etcd's settings to a host
     path.
     """
-    argv, environment = invocation.command.argv, invocation.variables
+    argv, environment = invocation.argv, invocation.variables
     if stray := settings.stray_argument(argv):
         raise RequorumError(
             f"{deployment.exec_at}: etcd rejects the argument {stray!r}, which is neither a flag nor a flag's value",

@@ -236,7 +236,7 @@ def etcd_command(
         if UNKNOWN in found.directory:
             raise Opaque("the script computes etcd's working directory")
         if found.argv[0] not in system.same_as_etcd:
-            command.parse([word.replace(UNKNOWN, "") for word in found.argv], label)  # this rejects a proxy
+            command.refuse_proxy(found.argv, label)
     except Opaque as err:
         raise RequorumError(f"{label}: cannot tell how it starts etcd: {err}", hint=COPY_HINT) from err
     # A branch for joining overwrites these. The container's own values still list the peers.

@@ -7,7 +7,7 @@ from collections.abc import Sequence
 from pathlib import Path
 
 from requorum.base.shell.expansion import UNKNOWN, State
-from requorum.base.shell.words import Opaque
+from requorum.base.shell.words import SHELLS, Opaque
 from requorum.deployments import command, hostfile
 from requorum.hosts.connection import Connection
 from requorum.hosts.system import commands, files
@@ -85,7 +85,7 @@ def without_prefix(words: Sequence[str], state: State) -> list[str]:
         following = rest[position + 1 :]
         if program == "flock" and not any("/" in earlier for earlier in rest[:position]):
             continue  # the lock file
-        if word.startswith(("/", "./")) or word in (*PREFIXES, *command.SHELLS, *command.ENGINES):
+        if word.startswith(("/", "./")) or word in (*PREFIXES, *SHELLS, *command.ENGINES):
             return rest[position:]
         if command.is_etcd_name(word) and not (following and _is_operand(words[position], following[0])):
             return rest[position:]
@@ -130,13 +130,13 @@ def predict_output(host: Connection, words: Sequence[str], state: State) -> str:
     return UNKNOWN
 
 
-def predict_test(host: Connection, words: Sequence[str]) -> bool | None:
-    """Return the result of ``test`` with these arguments, or None if it is unknown."""
+def predict_comparison(words: Sequence[str]) -> bool | None:
+    """Return the result of ``test`` if it only compares its arguments, and otherwise None."""
     if UNKNOWN in "".join(words):
         return None
     match list(words):
         case ["!", *rest]:
-            result = predict_test(host, rest)
+            result = predict_comparison(rest)
             return None if result is None else not result
         case ["-n" | "-z" as operator, text]:
             return bool(text) == (operator == "-n")
@@ -148,13 +148,24 @@ def predict_test(host: Connection, words: Sequence[str]) -> bool | None:
                 return {"-eq": a == b, "-ne": a != b, "-lt": a < b, "-le": a <= b, "-gt": a > b, "-ge": a >= b}[
                     operator
                 ]
+    return None
+
+
+def predict_test(host: Connection, words: Sequence[str]) -> bool | None:
+    """Return the result of ``test`` with these arguments, or None if it is unknown."""
+    if UNKNOWN in "".join(words):
+        return None
+    match list(words):
+        case ["!", *rest]:
+            result = predict_test(host, rest)
+            return None if result is None else not result
         # A run moves the member's files, so a test for them may have another result at the next start.
         case ["-e" | "-f" | "-r" | "-s" as operator, path] if path.startswith("/") and "/member" not in path:
             if not host.call(files.check_exists, Path(path)):
                 return None if path.startswith(("/run/", "/var/run/")) else False
             with contextlib.suppress(OSError):
                 return bool(host.call(files.read_head, Path(path), 1)) or operator != "-s"
-    return None
+    return predict_comparison(words)
 
 
 def read_text(host: Connection, path: str) -> str:

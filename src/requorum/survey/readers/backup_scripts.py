@@ -12,14 +12,14 @@ import stat
 from collections.abc import Iterator, Sequence
 from dataclasses import dataclass, field, replace
 
-from requorum.base.shell.words import ASSIGNMENT, Opaque, simple_commands, unquote
+from requorum.base.shell.words import ASSIGNMENT, SHELLS, Opaque, simple_commands, unquote
 
 MAX_SCRIPT_BYTES = 1 << 16
 MAX_SCRIPTS = 16
 MAX_LINE = 4096
 MAX_NESTING = 4
 _PATH = ("/usr/local/sbin", "/usr/local/bin", "/usr/sbin", "/usr/bin")
-_SHELLS = ("sh", "bash", "dash", "ksh", "zsh", ".", "source")
+_SHELLS = (*SHELLS, ".", "source")
 _KEYWORDS = ("exec", "export", "local", "readonly", "declare", "-r")
 _VALUE_FLAGS = ("--endpoints", "--cacert", "--cert", "--key", "--user", "--password", "--write-out", "-w")
 _SAVES = re.compile(r"^[^#\n]*\bsnapshot\W{1,6}save\b", re.MULTILINE)
