@@ -11,7 +11,7 @@ from contextlib import closing
 import pytest
 
 from requorum.base.serialization.times import format_time
-from requorum.cli.render.contents import print_fork
+from requorum.cli.render.forks import print_fork
 from requorum.cli.terminal.console import Screen, strip_styles
 from requorum.features.objects.commands.forks import find_fork
 from requorum.features.rehearsal import cluster as members

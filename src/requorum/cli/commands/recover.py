@@ -94,7 +94,7 @@ def recover(
         from requorum.cli.render import recovery as render_run
         from requorum.cli.terminal import console as terminal_console
         from requorum.cli.terminal import shown
-        from requorum.operations import multi_cluster, plan, replace
+        from requorum.operations import multi_cluster, plan
         from requorum.operations import recover as operation
 
         operator = cli_confirm.make_operator(yes, confirm, output, explain=explain)
@@ -111,6 +111,8 @@ def recover(
         for fenced in recovery.left_fenced if not (yes or shown.is_guided()) else ():  # the guide makes its own offer
             # The reason can be long, and an earlier warning has given it.
             if click.confirm("\n" + terminal_console.printable(f"Replace {fenced.member} now?"), err=True):
+                from requorum.operations import replace  # it loads all of `check`
+
                 code = render_run.report_recovery(replace.replace(access, fenced.member, operator), output) or code
         _suggest_backups(access, output)
     return code

@@ -7,6 +7,7 @@ from requorum.base import errors
 from requorum.cli.guide import looking
 from requorum.cli.guide.looking import Look
 from requorum.cli.render import contents as render_contents
+from requorum.cli.render import forks as render_forks
 from requorum.cli.render import guided
 from requorum.cli.render.verdict import print_sources
 from requorum.cli.terminal import console, shown
@@ -136,10 +137,10 @@ def _print_action(screen: console.Screen, look: Look, action: Action, fork: Fork
             screen, now.survey, now.verdict, now.verdict.options, reasons=fork is None, revisions=fork is None
         )
     if fork and _is_fence(action):  # it gives up neither side, so the differences can wait for the choice
-        render_contents.print_fork_points(screen, fork, now.verdict)
+        render_forks.print_fork_points(screen, fork, now.verdict)
     elif fork:
         shown.is_new("fork")
-        render_contents.print_fork(screen, fork, now.verdict)
+        render_forks.print_fork(screen, fork, now.verdict)
     if isinstance(action, Run | Ask) and action.note and shown.is_new(action.note):
         screen.print(action.note.strip())
     if isinstance(action, Fix):

@@ -12,7 +12,6 @@ from requorum.base.shell.shellwords import operand
 from requorum.cli import options
 from requorum.cli.render import common as render
 from requorum.cli.render import guided
-from requorum.cli.render import power as render_power
 from requorum.cli.render.contents import describe_kept
 from requorum.cli.render.verdict import print_cause, print_outcome, print_verdict
 from requorum.cli.terminal import console, current_call, shown
@@ -41,6 +40,8 @@ _REPLACEMENT_PROMPT_ROWS = 6
 def print_plan(proposal: PlanReport, *, wide: bool = False, explain: bool = False, commands: bool = False) -> None:
     """Print the survey, the verdict and the plan. With ``commands``, print the plan as a full runbook."""
     if proposal.plan.switches:
+        from requorum.cli.render import power as render_power  # a recovery does not load that feature
+
         render_power.print_plan(proposal.plan, commands=commands)
         return
     if proposal.plan.restore:
