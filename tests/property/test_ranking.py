@@ -12,7 +12,7 @@ from requorum.cli.render.verdict import print_verdict
 from requorum.survey.evidence.model import BaseFit, Reapplied, SalvagedDb, WalAlignment
 from requorum.survey.evidence.salvage import SalvageSummary
 from requorum.verdict.decide import decide
-from requorum.verdict.recovery import favorites, ranking
+from requorum.verdict.recovery import ranking, relative_criteria
 from tests.helpers import evidence
 
 from .lives.evidence import survey_of
@@ -412,7 +412,7 @@ def test_explain_names_the_criterion(capsys):
 
 
 def test_only_one_module_sets_the_favorites():
-    names = {criterion.name.replace("-", "_") for criterion in ranking.CRITERIA} & set(vars(favorites))
+    names = {criterion.name.replace("-", "_") for criterion in ranking.CRITERIA} & set(vars(relative_criteria))
     assert len(names) == 6
     setters = {
         path.name
@@ -420,4 +420,4 @@ def test_only_one_module_sets_the_favorites():
         for node in ast.walk(ast.parse(path.read_text()))
         if isinstance(node, ast.keyword) and node.arg in names
     }
-    assert setters == {"favorites.py"}
+    assert setters == {"relative_criteria.py"}

@@ -9,7 +9,7 @@ from requorum.verdict.codes import Doubt, Reason
 from requorum.verdict.loss.baseline import LossBaseline
 from requorum.verdict.loss.cross_check import count_missed_writes, cross_check_source
 from requorum.verdict.model import Source
-from requorum.verdict.recovery import excluded_disks, favorites, loss_rules, ranking, salvages, stores
+from requorum.verdict.recovery import excluded_disks, loss_rules, ranking, relative_criteria, salvages, stores
 from requorum.verdict.recovery.candidates import Candidate, to_source, without_repeats
 from requorum.verdict.recovery.loss_rules import LossFacts, adjust
 from requorum.verdict.recovery.situation import Situation
@@ -24,7 +24,7 @@ def list_candidates(situation: Situation) -> tuple[list[Candidate], str]:
     intact = salvages.without_guesses(intact, salvaged)
     intact = adjust(intact, [loss_rules.salvage_ahead], LossFacts(salvages=salvaged))
 
-    facts = favorites.final_facts(situation, intact, salvaged)
+    facts = relative_criteria.final_facts(situation, intact, salvaged)
     ordered = ranking.order([*intact, *salvaged], facts)
     corrected = _with_empty_disks(situation, _with_writes_before_restore(situation, ordered))
     return corrected, ranking.deciding(ordered, facts)
@@ -41,7 +41,7 @@ def _with_empty_disks(situation: Situation, ordered: list[Candidate]) -> list[Ca
 def _with_writes_before_restore(situation: Situation, ordered: list[Candidate]) -> list[Candidate]:
     """Correct the losses for an old WAL that survived a manual restore. The order stays."""
     survey, case = situation.survey, situation.case
-    if replay := favorites.before_unused_restore(survey, case):
+    if replay := relative_criteria.before_unused_restore(survey, case):
         facts = LossFacts(disk_revision=case.baseline.state.revision, dropped_revision=replay.revision)
         return adjust(ordered, [loss_rules.dropped_by_restore], facts)
     if text := describe_stray_wal(survey, case):

@@ -12,7 +12,7 @@ from requorum.verdict.codes import Reason
 from requorum.verdict.explain import rolled_back
 from requorum.verdict.loss.incarnations import other_incarnation_dbs
 from requorum.verdict.loss.proof_gaps import has_pre_fork_majority
-from requorum.verdict.recovery import backup_timelines, favorites, replays
+from requorum.verdict.recovery import backup_timelines, relative_criteria, replays
 from requorum.verdict.recovery.timeline_case import MAX_EARLY_FORK_INDEX, TimelineCase
 from requorum.verdict.rules import TimelineState
 
@@ -71,7 +71,7 @@ def manual_choice_reason(
         return Reason("altered db", altered)
     if moved := leftovers.describe_moved_data(survey):
         return Reason("moved", moved)
-    if replay := favorites.before_unused_restore(survey, case):
+    if replay := relative_criteria.before_unused_restore(survey, case):
         text = f"the members were restored and have no writes since, but {replay.id} reaches revision {replay.revision}"
         return Reason("restored over", text)
     if stray := describe_stray_wal(survey, case):

@@ -1,4 +1,4 @@
-"""The order of the recovery sources. :data:`CRITERIA` defines it, and ``favorites.py`` serves six of the criteria.
+"""The order of the recovery sources. :data:`CRITERIA` defines it, and ``relative_criteria.py`` serves six of the criteria.
 
 Two candidates are compared by each criterion in turn, and the first that tells them apart decides. A criterion returns a
 sort key, and the LOWER key wins: False before True, and ``-revision`` puts the highest revision first.
@@ -9,7 +9,7 @@ The same criteria are applied in two rounds:
 2. The candidates that the verdict lists are ordered together (``verdict/source_list.py``). The operator sees this order.
 
 Six criteria only look up a *favorite*: a candidate that must be compared with others to see its merit. They have no
-effect in the first round. The function of the same name in ``favorites.py`` then picks the favorite, from the results
+effect in the first round. The function of the same name in ``relative_criteria.py`` then picks the favorite, from the results
 of that round.
 
 What the criteria read from a candidate:
@@ -70,7 +70,7 @@ class Facts:
     - ``split_off``: the members that were restored on their own, beside a cluster that had the restored revision.
     - ``applied_twice``, ``contradicted``: the members whose db applied entries twice, or failed a consistency check.
 
-    The IDs of the favorites, which only ``favorites.py`` sets. The criterion of the same name prefers them:
+    The IDs of the favorites, which only ``relative_criteria.py`` sets. The criterion of the same name prefers them:
 
     - ``fuller_salvage``: the salvages that are expected to keep more than the first intact candidate.
     - ``before_unused_restore``, ``unconfirmed_replay``, ``later_disk``, ``later_backup``, ``longest_branch``: at most
