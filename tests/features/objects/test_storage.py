@@ -11,7 +11,8 @@ import pytest
 import yaml
 
 from requorum.base.errors import UsageError
-from requorum.survey.kubernetes import applicable, decoding, encryption, fields, keys
+from requorum.features.objects import for_apply
+from requorum.survey.kubernetes import decoding, encryption, fields, keys
 from tests.fixtures import kubernetes, store
 
 CONFIG = kubernetes.ENCRYPTION.read_text()
@@ -117,7 +118,7 @@ def test_damaged_values_raise_nothing(stored):
         at = rng.randrange(min(len(value), rng.choice([60, 1 << 20])))
         decoded = decoding.decode(key, value[:at] + rng.choice([b"", rng.randbytes(1) + value[at + 1 :]]), keyring)
         if decoded.object:
-            json.dumps([fields.hide_secret(obj) for obj in applicable.prepare([decoded.object]).objects])
+            json.dumps([fields.hide_secret(obj) for obj in for_apply.prepare([decoded.object]).objects])
         else:
             assert decoded.problems
 
@@ -174,7 +175,7 @@ def test_secret_is_hidden_in_data_and_annotations(objects):
 def test_namespace_is_ordered_without_what_controllers_create(objects):
     chosen = [obj for title, obj in objects.items() if " shop" in title or "widgets." in title]
     before = copy.deepcopy(chosen)
-    prepared = applicable.prepare(chosen)
+    prepared = for_apply.prepare(chosen)
     order = " ".join(obj["kind"] for obj in prepared.objects)
     assert order == "Namespace CustomResourceDefinition Secret ConfigMap Service Deployment Deployment Widget"
     assert prepared.objects[5]["spec"]["replicas"] == 0
@@ -191,7 +192,7 @@ def test_owned_secret_is_kept_and_refers_only_to_a_live_owner(objects):
     uid = widget["metadata"]["uid"]
     secret["metadata"]["ownerReferences"] = [{"kind": "Widget", "name": "gear", "uid": uid, "controller": True}]
     for chosen, live, stays in [([secret], [], False), ([secret], [uid], True), ([secret, widget], [uid], False)]:
-        assert ("ownerReferences" in applicable.prepare(chosen, live_uids=live).objects[0]["metadata"]) == stays
+        assert ("ownerReferences" in for_apply.prepare(chosen, live_uids=live).objects[0]["metadata"]) == stays
 
 
 @pytest.mark.parametrize(
@@ -206,7 +207,7 @@ def test_owned_secret_is_kept_and_refers_only_to_a_live_owner(objects):
     ],
 )
 def test_surprises_are_noted(text, kept, code):
-    prepared = applicable.prepare([{"apiVersion": "v1", "metadata": {"name": "a"}, **yaml.safe_load(f"{{{text}}}")}])
+    prepared = for_apply.prepare([{"apiVersion": "v1", "metadata": {"name": "a"}, **yaml.safe_load(f"{{{text}}}")}])
     assert (len(prepared.objects), [note.code for note in prepared.left_out + prepared.notes]) == (kept, [code])
 
 
@@ -218,4 +219,4 @@ def test_version_of_the_client_is_used_if_the_fields_fit(request_fields, version
         "metadata": {"labels": {"a": "b"}, "managedFields": [{"apiVersion": "resource.k8s.io/v1"}]},
         "spec": {"devices": {"requests": [{"name": "a", **request_fields}]}},
     }
-    assert applicable.prepare([claim]).objects[0]["apiVersion"] == f"resource.k8s.io/{version}"
+    assert for_apply.prepare([claim]).objects[0]["apiVersion"] == f"resource.k8s.io/{version}"

@@ -6,8 +6,9 @@ import pytest
 
 from lab.servers import apiserver
 from lab.tools import kubernetes
+from requorum.features.objects import for_apply
 from requorum.features.rehearsal.cluster import free_ports
-from requorum.survey.kubernetes import applicable, decoding, encryption, fields, keys, protobuf
+from requorum.survey.kubernetes import decoding, encryption, fields, keys, protobuf
 from tests.features.objects.kind_samples import samples
 from tests.fixtures.kubernetes import DIRECTORY, ENCRYPTION, comparable, create_widget, kubectl, read_all
 
@@ -65,7 +66,7 @@ def test_every_stored_kind_passes_kubectl_diff(server):
     assert {name.kind for name in objects} == listed.keys()
     assert all(name.matches(word, ["wd"]) for name in objects for word in listed[name.kind][1])
     assert objects.keys() <= {keys.parse(key) for key in read_all(server)[1]}
-    prepared = applicable.prepare(objects.values(), keep_all=True).objects
+    prepared = for_apply.prepare(objects.values(), keep_all=True).objects
     assert kubectl(server, "diff -f -", as_stream(prepared)) == ""
 
     # kubectl diff overlooks a missing field, so also compare whole objects.
@@ -98,7 +99,7 @@ def test_each_provider_is_decrypted(server):
 )
 def test_hidden_secret_is_never_stored(server, command):
     before = [obj for obj in read_objects(server).values() if fields.is_secret(obj)]
-    hidden = [fields.hide_secret(obj) for obj in applicable.prepare(before).objects]
+    hidden = [fields.hide_secret(obj) for obj in for_apply.prepare(before).objects]
     renamed = [{**obj, "metadata": {**obj["metadata"], "namespace": "default"}} for obj in hidden]
     result = server.kubectl(*command.split(), "-f", "-", stdin=as_stream(hidden + renamed))
     assert (len(hidden), result.returncode, result.stdout) == (2, 1, "")
@@ -118,7 +119,7 @@ def test_every_kind_can_be_created_in_an_empty_cluster_with_another_prefix(serve
             for name, obj in objects.items()
             if name.namespace == "shop" or name.name.endswith(("shop", "sample", "s.example.com"))
         ]
-        return applicable.prepare(ours, keep_all=True).objects
+        return for_apply.prepare(ours, keep_all=True).objects
 
     original = extract(b"/registry/")
     specs = {obj["metadata"]["name"]: obj["spec"] for obj in original if obj["kind"] == "Service"}

@@ -5,11 +5,10 @@ from collections.abc import Collection, Iterable
 from requorum.base.errors import UsageError
 from requorum.base.messages.warning_codes import WarningCode
 from requorum.etcd.spans import covers
-from requorum.features.objects import bursts
+from requorum.features.objects import bursts, for_apply
 from requorum.features.objects.catalog import DEFINITIONS, NAMESPACES, Catalog, Warnings
 from requorum.features.objects.history.model import Deletion, Version
 from requorum.features.objects.selection import OLDER, Selected
-from requorum.survey.kubernetes import applicable
 from requorum.survey.kubernetes.keys import is_heartbeat
 
 _GONE = "left out: the value does not survive; add an older backup with `--snapshot`"
@@ -153,7 +152,7 @@ class Chooser:
         if not (name := self._catalog.names[deletion.key]):
             return not self._has_objects
         obj = self._catalog.document(deletion.last) if deletion.last and name.kind != "Event" else None
-        return bool(applicable.prepare([obj]).objects) if obj else name.kind not in _USUALLY_GENERATED
+        return bool(for_apply.prepare([obj]).objects) if obj else name.kind not in _USUALLY_GENERATED
 
     def _without_earlier(self, deletions: Collection[Deletion]) -> list[Deletion]:
         """Drop what was gone before a namespace's deletion began. In a quiet cluster, one burst can span days."""

@@ -4,9 +4,10 @@ from collections.abc import Sequence
 from dataclasses import dataclass
 
 from requorum.base.messages.long_lists import abridged
+from requorum.features.objects import for_apply
 from requorum.features.objects.catalog import Catalog, Warnings
 from requorum.features.objects.history.model import Version
-from requorum.survey.kubernetes import applicable, fields
+from requorum.survey.kubernetes import fields
 from requorum.survey.kubernetes.fields import Object, entries, text
 
 _HIDDEN = "left out: add `--show-secrets` to include Secrets; Pods that need a missing Secret do not start"
@@ -41,7 +42,7 @@ def documents(
     owners = _owners(catalog, decoded)
     uids = {text(owner, "metadata", "uid") for owner in owners} - {""}
     known = uids | _replaced_uids(decoded, owners)
-    prepared = applicable.prepare(decoded, live_uids=uids if live else (), known_uids=known, keep_all=named)
+    prepared = for_apply.prepare(decoded, live_uids=uids if live else (), known_uids=known, keep_all=named)
     generated = []
     for note in prepared.left_out:
         if note.code not in ("owned", "generated"):
@@ -51,7 +52,7 @@ def documents(
         else:
             warnings.add("object-left-out", f"left out: {note.text}; to get one, name it as KIND/NAME", note.title)
     notes = [f"left out what Kubernetes generates: {abridged(generated)}"] if generated else []
-    unprinted = {applicable.title_of(obj) for obj in prepared.objects if fields.is_secret(obj) and not show_secrets}
+    unprinted = {for_apply.title_of(obj) for obj in prepared.objects if fields.is_secret(obj) and not show_secrets}
     advice = Warnings()
     for note in prepared.notes:
         if note.title not in unprinted:
