@@ -5,14 +5,17 @@ are running. Absolute times depend on the machine, so compare the ratios. As a s
 phase of the manual procedure is much slower or faster than expected.
 """
 
+import contextlib
 import json
 import os
+import shlex
 import shutil
 import statistics
 import sys
 import tempfile
 import time
-from dataclasses import dataclass
+from collections.abc import Iterator
+from dataclasses import dataclass, field
 from datetime import datetime
 from pathlib import Path
 from typing import Any
@@ -60,6 +63,8 @@ QUOTA = 2 << 30
 """etcd's default backend quota in bytes. The benchmark raises it for larger dbs."""
 UNTIMED_STEPS = ("finish snapshot", "unpin images", "unlock")
 """The recovery steps that run after the cluster is back in service. They are timed, but excluded from the total time."""
+COUNTING = Path(__file__).with_name("counting.py")
+COUNTS = ("round_trips", "calls", "bytes_sent", "bytes_received", "operator_cpu_seconds", "hosts_cpu_seconds")
 API_PHASE = "then API servers"
 """The time from a script's end until kubeadm's API servers are ready.
 
@@ -69,10 +74,31 @@ It is excluded from the script's total. requorum's total includes this wait, as 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Timing:
-    """The duration of one recovery in seconds, in total and per phase."""
+    """The duration of one recovery in seconds, in total and per phase. requorum's also has the ``counts`` of its work."""
 
     total: float
     phases: dict[str, float]
+    counts: dict[str, Any] = field(default_factory=dict)
+
+
+@dataclass(frozen=True, slots=True)
+class Link:
+    """The operator's link to the hosts. Zero means no delay, or no limit."""
+
+    rtt_ms: int = 0
+    mbit: float = 0
+
+    @contextlib.contextmanager
+    def applied_to(self, lab: Lab) -> Iterator[None]:
+        """Send every ssh connection to the lab's hosts over this link during the block."""
+        original = lab.ssh_config.read_text()
+        proxy = shlex.join([sys.executable, "-IS", str(Path(__file__).with_name("slow_link.py"))])
+        if self != Link():
+            lab.ssh_config.write_text(f"{original}  ProxyCommand {proxy} %h %p {self.rtt_ms} {self.mbit}\n")
+        try:
+            yield
+        finally:
+            lab.ssh_config.write_text(original)
 
 
 @click.group(invoke_without_command=True, context_settings={"help_option_names": ["-h", "--help"]})
@@ -150,8 +176,10 @@ def bench_nodes(counts: tuple[int, ...]) -> None:
 @click.option("--rounds", type=click.IntRange(1, 9), default=3, show_default=True, help="Number of runs per method.")
 @click.option("--hosts", type=click.Choice(["1", "3", "5"]), default="3", show_default=True)
 @click.option("--kubeadm", is_flag=True, help="Use kubeadm to install etcd and the control plane.")
+@click.option("--rtt", type=click.IntRange(0), default=0, metavar="MS", help="Round-trip time of the operator's link.")
+@click.option("--mbit", type=click.FloatRange(0), default=0, help="Rate of each of the operator's connections.")
 @click.option("-o", "--output", type=click.Choice(["text", "json"]), default="text", show_default=True)
-def bench_lab(sizes: str, rounds: int, hosts: str, kubeadm: bool, output: str) -> None:
+def bench_lab(sizes: str, rounds: int, hosts: str, kubeadm: bool, rtt: int, mbit: float, output: str) -> None:
     """Time a full recovery on lab hosts, comparing requorum with the manual procedure and a lower bound."""
     name = f"bench{os.getpid() % 10000}"
     work = Path(tempfile.mkdtemp(prefix="requorum-bench-"))
@@ -161,7 +189,7 @@ def bench_lab(sizes: str, rounds: int, hosts: str, kubeadm: bool, output: str) -
         lab = Lab.up(name, int(hosts), kubeadm=kubeadm, quota=max(quota, QUOTA))
         try:
             for megabytes in (int(size) for size in sizes.split(",")):
-                runs.append(_measure_size(lab, megabytes, rounds, work))
+                runs.append(_measure_size(lab, megabytes, rounds, work, Link(rtt, mbit)))
                 if output == "text":
                     _show(runs[-1])
         finally:
@@ -212,9 +240,8 @@ def bench_restore(mb: int, rounds: int, output: str) -> None:
     times = {"downtime": restores, "floor": [_without_stall(timing, fastest_start) for timing in floors]}
     report: dict[str, Any] = {"db_mb": mb, "phases": {}}
     for method, timings in times.items():
-        totals = [round(timing.total, 2) for timing in timings]
-        report[f"{method}_seconds"] = round(statistics.median(totals), 2)
-        report[f"{method}_range"] = [min(totals), max(totals)]
+        report[f"{method}_seconds"] = round(statistics.median(timing.total for timing in timings), 2)
+        report[f"{method}_range"] = _range_of(timings)
         report["phases"][method] = _median_phases(timings)
     report["downtime_ratio"] = round(report["downtime_seconds"] / report["floor_seconds"], 3)
     if output == "json":
@@ -267,6 +294,7 @@ def _show(run: dict[str, Any]) -> None:
         f"{run['db_mb']} MB: by hand {run['by_hand_seconds']:.1f} s, requorum {run['requorum_seconds']:.1f} s "
         f"(ratio {run['ratio']:.2f}), floor {run['floor_seconds']:.1f} s (ratio {run['floor_ratio']:.2f})"
     )
+    click.echo("  " + ", ".join(f"{name.replace('_', ' ')} {run[name]}" for name in COUNTS))
     _show_phases(run)
 
 
@@ -275,13 +303,14 @@ def _show_phases(run: dict[str, Any]) -> None:
         click.echo(f"  {method}: " + ", ".join(f"{name} {seconds:.1f}" for name, seconds in phases.items()))
 
 
-def _measure_size(lab: Lab, megabytes: int, rounds: int, work: Path) -> dict[str, Any]:
+def _measure_size(lab: Lab, megabytes: int, rounds: int, work: Path, link: Link) -> dict[str, Any]:
     _fill(lab, megabytes)
     times: dict[str, list[Timing]] = {"by hand": [], "requorum": [], "floor": []}
     for number in range(rounds):
         for method, recover in (("by hand", _time_manual), ("requorum", _time_requorum), ("floor", _time_floor)):
             _break_cluster(lab, work, megabytes)
-            timing = recover(lab, work, megabytes)
+            with link.applied_to(lab):
+                timing = recover(lab, work, megabytes)
             lab.wait_healthy(120)
             click.echo(f"{megabytes} MB, round {number + 1}, {method}: {timing.total:.1f} s", err=True)
             times[method].append(timing)
@@ -292,16 +321,26 @@ def _measure_size(lab: Lab, megabytes: int, rounds: int, work: Path) -> dict[str
     times["floor"] = [_without_stall(timing, fastest_start) for timing in times["floor"]]
     medians = {method: statistics.median(timing.total for timing in timings) for method, timings in times.items()}
     phases = {method: _median_phases(timings) for method, timings in times.items()}
+    has_reference = not lab.options.kubeadm and len(lab.hosts) == 3 and link == Link()
+    counts = {name: statistics.median(it.counts[name] for it in times["requorum"]) for name in COUNTS}
     return {
         "db_mb": megabytes,
+        "rtt_ms": link.rtt_ms,
+        **counts,
+        "ranges": {method: _range_of(timings) for method, timings in times.items()},
         "by_hand_seconds": round(medians["by hand"], 2),
         "requorum_seconds": round(medians["requorum"], 2),
         "ratio": round(medians["requorum"] / medians["by hand"], 3),
         "floor_seconds": round(medians["floor"], 2),
         "floor_ratio": round(medians["requorum"] / medians["floor"], 3),
         "phases": phases,
-        "odd": [] if lab.options.kubeadm or len(lab.hosts) != 3 else _find_outliers(phases["by hand"], megabytes),
+        "odd": _find_outliers(phases["by hand"], megabytes) if has_reference else [],
     }
+
+
+def _range_of(timings: list[Timing]) -> list[float]:
+    totals = [round(timing.total, 2) for timing in timings]
+    return [min(totals), max(totals)]
 
 
 def _median_phases(timings: list[Timing]) -> dict[str, float]:
@@ -422,7 +461,8 @@ def _time_script(lab: Lab, work: Path, megabytes: int, *, parallel: bool) -> Tim
 
 def _time_requorum(lab: Lab, work: Path, _: int) -> Timing:
     phases = _run_requorum(lab, work, "recover")
-    return Timing(total=sum(seconds for name, seconds in phases.items() if name not in UNTIMED_STEPS), phases=phases)
+    total = sum(seconds for name, seconds in phases.items() if name not in UNTIMED_STEPS)
+    return Timing(total=total, phases=phases, counts=json.loads((work / "counts.json").read_text()))
 
 
 def _time_restore(lab: Lab, work: Path) -> Timing:
@@ -454,7 +494,20 @@ def _run_requorum(lab: Lab, work: Path, *words: str, codes: tuple[int, ...] = (0
     name = json.loads(survey.stdout)["verdict"]["cluster"]
     started = time.time()
     result = lab.operator(
-        [*command, *words, "-i", inventory, "--yes", "--confirm", name, "-o", "json"],
+        [
+            sys.executable,
+            "-P",
+            COUNTING,
+            work / "counts.json",
+            *words,
+            "-i",
+            inventory,
+            "--yes",
+            "--confirm",
+            name,
+            "-o",
+            "json",
+        ],
         capture_output=True,
         text=True,
         env=env,
