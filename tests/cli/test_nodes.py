@@ -11,8 +11,8 @@ from lab.programs import run
 from lab.servers import apiserver
 from lab.servers.apiserver import NODES
 from requorum.features.power.plans.shutdown import SNAPSHOTS_KEPT
-from requorum.features.power.steps.back_up import NAME
 from requorum.features.rehearsal import cluster
+from requorum.runs.state.formats import SHUTDOWN_SNAPSHOT
 from requorum.survey.evidence.model import SHUTDOWN
 from tests.features.power.test_kubernetes_api import NAMES, STRIP, register
 
@@ -36,11 +36,11 @@ def test_shutdown_and_startup_handle_mixed_absent_kubelets_without_managed_field
         yes, work = ("--yes", "--confirm", plan["cluster"]), Path(plan["members"][0]["place"]["work"])
         for number in range(5):
             (old := work / f"20200101-00000{number}-abcd{SHUTDOWN}").mkdir(parents=True)
-            (old / NAME).touch()
+            (old / SHUTDOWN_SNAPSHOT).touch()
 
         report = requorum("shutdown", *yes)
         assert "upgrade-in-progress" in [reason["code"] for reason in report["warning_reasons"]]
-        assert len([*work.glob(f"*/{NAME}")]) == SNAPSHOTS_KEPT
+        assert len([*work.glob(f"*/{SHUTDOWN_SNAPSHOT}")]) == SNAPSHOTS_KEPT
 
         server.stop()
         booted = cluster.start([server.etcd], etcd_dir)
