@@ -54,9 +54,20 @@ def _call(channel: Channel, original: Callable[..., Any], function: Callable[...
 
 @_around(Session, "__init__")
 def _open(session: Session, original: Callable[..., None], *args: Any, **kwargs: Any) -> None:
+    original(session, *args, **kwargs)
+    if "ControlMaster=yes" not in args[0]:  # the logins begin together, and count when they are waited for
+        _count_session()
+
+
+@_around(RemoteConnection, "_greet")
+def _greet(connection: RemoteConnection, original: Callable[..., Any], *args: Any, **kwargs: Any) -> Any:
+    _count_session()
+    return original(connection, *args, **kwargs)
+
+
+def _count_session() -> None:
     _count("open a session")
     _count("start its command")
-    original(session, *args, **kwargs)
 
 
 @_around(parallel.Task, "__init__")

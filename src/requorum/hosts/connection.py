@@ -17,6 +17,7 @@ from requorum.hosts.credentials import Credentials
 from requorum.hosts.parallel import parallel_map
 from requorum.hosts.remote import EARLIER_WORK, HELLO_SECONDS, Notify, RemoteConnection, send_agent
 from requorum.hosts.rpc import bundle
+from requorum.hosts.rpc.batcher import Call
 from requorum.hosts.rpc.client import Channel, Interpreters
 from requorum.hosts.shell.connection import Shell, session_tag
 from requorum.hosts.shell.root_shells import RootShells
@@ -142,7 +143,7 @@ class SshConnection(RemoteConnection):
         with trace.call(self.name, function, args):
             if isinstance(channel, Shell):
                 return channel.call(function, *args, **kwargs)
-            result: T = channel.call(function, args, kwargs)
+            result: T = self.batcher.call(channel, Call(function, args, kwargs))
             return result
 
     @property

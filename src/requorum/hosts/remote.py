@@ -11,6 +11,7 @@ from requorum.base.errors import Locked
 from requorum.hosts import activity, trace
 from requorum.hosts.credentials import Credentials
 from requorum.hosts.rpc import bundle
+from requorum.hosts.rpc.batcher import Batcher, Call
 from requorum.hosts.rpc.client import Channel, read_greeting
 from requorum.hosts.ssh import client
 from requorum.hosts.ssh.address import Address
@@ -48,6 +49,7 @@ class RemoteConnection(abc.ABC):
         self._locked_paths: list[str] = []
         self.owned_files: dict[Path, bytes] = {}
         """Lock files and their contents. A reconnection raises Locked if one of them has changed."""
+        self.batcher = Batcher(self._agent)
         self.slow_crc = ""
         """The warning that the host's agent has no fast CRC-32C, or an empty string."""
 
@@ -59,12 +61,16 @@ class RemoteConnection(abc.ABC):
     def start_session(self, script: str, args: Sequence[str]) -> client.Session:
         """Start a script beside the agent, which must be connected."""
 
+    def _agent(self) -> Channel | None:
+        channel = self._connect()
+        return channel if isinstance(channel, Channel) else None
+
     def call(self, function: Callable[P, T], *args: P.args, **kwargs: P.kwargs) -> T:
         """Run the function on the host, and wait for the result up to the function's time limit."""
         channel = self._connect()
         assert isinstance(channel, Channel)
         with trace.call(self.name, function, args):
-            result: T = channel.call(function, args, kwargs)
+            result: T = self.batcher.call(channel, Call(function, args, kwargs))
             return result
 
     def _greet(self, session: client.Session, stage: Callable[[], str], *, sent: bool) -> tuple[dict[str, Any], str]:

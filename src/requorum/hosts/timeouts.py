@@ -82,3 +82,14 @@ def composite(function: F) -> F:
 def is_composite(function: Callable[..., Any]) -> bool:
     """Return whether a function is decorated with :func:`composite`."""
     return bool(getattr(function, "composite", False))
+
+
+def repeatable(function: F) -> F:
+    """Mark a function that only reads a file or a unit, so that :mod:`requorum.hosts.batching` may reuse its result."""
+    setattr(function, "repeatable", True)  # noqa: B010 - mypy rejects a direct assignment
+    return function
+
+
+def is_repeatable(function: Callable[..., Any]) -> bool:
+    """Return whether a function is decorated with :func:`repeatable`."""
+    return bool(getattr(function, "repeatable", False))

@@ -41,6 +41,7 @@ SENT = (
     "hosts/rpc/agent.py",
     "hosts/rpc/codec.py",
     "hosts/rpc/py38_compat.py",
+    "hosts/rpc/sequence.py",
     "hosts/ssh/__init__.py",
     "hosts/ssh/address.py",
     "hosts/system/*.py",

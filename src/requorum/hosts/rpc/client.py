@@ -60,6 +60,10 @@ class Channel:
             raise ConnectionLost(
                 f"{self.name}: {function.__name__} timed out after {seconds:.0f} s", hosts=(self.name,)
             ) from None
+        return self.result_of(function, response)
+
+    def result_of(self, function: Callable[..., Any], response: dict[str, Any]) -> Any:
+        """Return the result in the host's response to a call of ``function``, or raise its error."""
         try:
             if "error" in response:
                 codec.raise_error(response["error"])

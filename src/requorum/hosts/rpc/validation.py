@@ -41,7 +41,7 @@ def decode_result(function: Callable[..., Any], data: Any) -> Any:
     """Decode a host's result as the return type of ``function``. Raises ProtocolError if it does not match."""
     from requorum.base.serialization import decoding  # importing msgspec at the top would delay the ssh logins
 
-    shape = _return_type(function)
+    shape = return_type(function)
     try:
         return decoding.build(data, shape)
     except decoding.ERRORS as err:
@@ -49,5 +49,6 @@ def decode_result(function: Callable[..., Any], data: Any) -> Any:
 
 
 @functools.cache
-def _return_type(function: Callable[..., Any]) -> Any:
+def return_type(function: Callable[..., Any]) -> Any:
+    """Return the type of a host function's result."""
     return typing.get_type_hints(function).get("return", Any)

@@ -19,7 +19,7 @@ from pathlib import Path
 
 from requorum.etcd.faults import open_regular
 from requorum.hosts.system import capabilities
-from requorum.hosts.timeouts import primitive, time_limit
+from requorum.hosts.timeouts import composite, primitive, repeatable, time_limit
 
 _FICLONE = 0x40049409
 _BLOCK = 4 << 20
@@ -54,6 +54,7 @@ def make_dir(path: Path, mode: int = 0o700) -> None:
     fsync_dir(path.parent)
 
 
+@repeatable
 @primitive
 def read_file(path: Path) -> bytes:
     """Return a file's contents. Raises OSError, without blocking, for a pipe, a device or an oversized file."""
@@ -63,6 +64,7 @@ def read_file(path: Path) -> bytes:
         return file.read()  # no size argument, because the kernel rejects large reads in /proc/sys
 
 
+@repeatable
 @primitive
 def read_head(path: Path, size: int) -> bytes:
     """Return the first ``size`` bytes of a file."""
@@ -94,6 +96,7 @@ def trim_to_line_start(tail: bytes, size: int) -> bytes:
     return tail.partition(b"\n")[2] if len(tail) > size else tail
 
 
+@repeatable
 @primitive
 def check_exists(path: Path) -> bool:
     """Return whether a path exists. A dangling symlink counts as existing."""
@@ -109,6 +112,7 @@ def list_dir(path: Path) -> list[str]:
         return []
 
 
+@repeatable
 @primitive
 def resolve(path: Path) -> Path:
     """Return a path without links. It need not exist."""
@@ -158,6 +162,13 @@ def write_durably(path: Path, data: bytes, mode: int = 0o600) -> None:
     _write(part, data, mode)
     os.replace(part, path)
     fsync_dir(path.parent)
+
+
+@composite
+def write_unless_exists(path: Path, data: bytes) -> None:
+    """Write a file durably, unless it exists."""
+    if not check_exists(path):
+        write_durably(path, data)
 
 
 def _write(path: Path, data: bytes, mode: int) -> None:
@@ -355,6 +366,7 @@ def same_content(path: Path, other: Path) -> bool:
     return True
 
 
+@repeatable
 @primitive
 def read_size(path: str) -> int:
     """Return the size of a file in bytes."""

@@ -23,7 +23,7 @@ from pathlib import Path
 from requorum.base.errors import RequorumError
 from requorum.base.shell.shellwords import quote
 from requorum.hosts.system import commands, files
-from requorum.hosts.timeouts import composite, time_limit
+from requorum.hosts.timeouts import composite, repeatable, time_limit
 
 FENCE = "90-requorum-fence.conf"
 _FENCE_PREFIX = "90-requorum-fence"
@@ -148,6 +148,7 @@ def _systemctl(*words: str, seconds: float = 30.0) -> str:
     return commands.run(["systemctl", *words], seconds=seconds, env={"LC_ALL": "C", "TZ": "UTC"}, tied=False).out
 
 
+@repeatable
 @composite
 def show_units(names: Sequence[str]) -> tuple[Unit, ...]:
     """Return the state of each named unit, whether or not it is installed. Raises RequorumError if systemd does not
