@@ -5,14 +5,20 @@ from __future__ import annotations
 import contextlib
 import ctypes
 import errno
+import json
 import os
+import threading
+from collections.abc import Mapping, Sequence
 from pathlib import Path
+from typing import Any
 
 from requorum.hosts.system import commands
 
 _KEEP_SIZE = 1
 """``FALLOC_FL_KEEP_SIZE``, which allocates blocks past the end of a file without changing its size."""
 _UNSUPPORTED = (errno.EOPNOTSUPP, errno.ENOSYS, errno.EINVAL)
+_APPENDING = threading.RLock()
+"""Held during an append. Another thread would take a line that is being written for a partial one."""
 
 
 def append_durably(path: Path, raw: bytes) -> None:
@@ -20,6 +26,11 @@ def append_durably(path: Path, raw: bytes) -> None:
 
     A partial last line, such as one left by a power failure, is removed first.
     """
+    with _APPENDING:
+        _append(path, raw)
+
+
+def _append(path: Path, raw: bytes) -> None:
     fd = _open_for_append(path)
     try:
         complete_size = _drop_partial_line(fd)
@@ -41,6 +52,24 @@ def append_if_dir_exists(path: Path, raw: bytes) -> bool:
     if not path.parent.is_dir():
         return False
     append_durably(path, raw)
+    return True
+
+
+def append_missing(path: Path, lines: Sequence[bytes]) -> None:
+    """Like :func:`append_if_dir_exists`, but skip the lines that the file has, because they may be sent twice."""
+    with _APPENDING:
+        stored = b""
+        with contextlib.suppress(FileNotFoundError, NotADirectoryError):
+            stored = path.read_bytes()
+        append_if_dir_exists(path, b"".join(line for line in lines if line not in stored))
+
+
+def append_if_held(path: Path, lines: Sequence[bytes], lock: Path, holder: Mapping[str, Any]) -> bool:
+    """Like :func:`append_missing`, if the JSON file ``lock`` has every field of ``holder``. Return whether it has."""
+    record = json.loads(lock.read_bytes())
+    if any(record.get(name) != value for name, value in holder.items()):
+        return False
+    append_missing(path, lines)
     return True
 
 

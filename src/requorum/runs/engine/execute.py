@@ -55,6 +55,14 @@ def execute(context: Context, progress: Progress, until: str = "") -> Proof | No
     If ``until`` names a step kind, stop after the phase with steps of that kind and return None. If a phase fails, its
     failures are raised as a single RequorumError.
     """
+    try:
+        return _execute(context, progress, until)
+    except RequorumError:
+        context.journal.copies.wait()  # a resume from another machine must find the steps that were done
+        raise
+
+
+def _execute(context: Context, progress: Progress, until: str) -> Proof | None:
     journal, number, held = context.journal, 0, set[str]()
     context = replace(context, data_moved=registry.data_moved(journal))
     while number < len(context.plan.phases):  # the re-survey may replace the phases after it
@@ -84,6 +92,7 @@ def execute(context: Context, progress: Progress, until: str = "") -> Proof | No
             stored_sources.hold(context)  # once the run has its locks, and if the re-survey changes its source
             held = needed
         if phase.steps[0].kind == until:
+            journal.copies.wait()
             return None
     stored_sources.release(context)
     journal.write(journals.FINISHED)
@@ -141,7 +150,7 @@ def _should_run(step: Step, context: Context) -> bool:
 def _run_phase(context: Context, steps: list[Step], progress: Progress) -> list[tuple[Step, Exception]]:
     """Run the steps of one phase, wait for all started steps, and return the failures in the order they occurred."""
     failures: list[tuple[Step, Exception]] = []
-    journal_lock, progress_lock = threading.Lock(), threading.Lock()
+    progress_lock = threading.Lock()
     aborted = threading.Event()
 
     def report(step: Step, state: str, detail: str) -> None:
@@ -152,18 +161,15 @@ def _run_phase(context: Context, steps: list[Step], progress: Progress) -> list[
         step_type, target = registry.type_of(step), target_of(context.plan, step)
         report(step, "begins", step_type.wait_note)
         try:
-            _retry_on_disconnect(context, partial(_check_locks, context, step))
-            with journal_lock:
-                _write(context, journals.BEGIN, step)
+            _write(context, journals.BEGIN, step, held=_locks_for(context, step))
             if aborted.is_set():
                 return
             result = msgspec.to_builtins(_retry_on_disconnect(context, partial(step_type.do, context, target)))
-            with journal_lock:
-                _write(context, journals.DONE, step, result=result)
+            _write(context, journals.DONE, step, wait=False, result=result)
         except (RequorumError, OSError) as err:
             failures.append((step, err))
             # The disk may be full or the host unreachable. The journal still shows that the step started.
-            with contextlib.suppress(OSError, RequorumError), journal_lock:
+            with contextlib.suppress(OSError, RequorumError):
                 code = err.code if isinstance(err, RequorumError) else RequorumError.default_code
                 _write(context, journals.FAILED, step, why=str(err), code=code)
             # An interrupt kills the step's programs, and the resulting error would blame the host.
@@ -235,12 +241,17 @@ def _keep_stopped(context: Context, phase: Phase) -> list[tuple[Step, Exception]
     return [(step, err) for step, err in zip(stopped, parallel_map(stop_again, stopped), strict=True) if err]
 
 
-def _check_locks(context: Context, step: Step) -> None:
-    """Raise Locked if another process has taken over the lock of a member that the step affects."""
+def _locks_for(context: Context, step: Step) -> journals.HeldLocks | None:
+    """Return the locks of the members that a step affects. Another process may have taken one over."""
     if registry.type_of(step).unlocked:
-        return
-    members = [context.plan.member(step.member)] if step.member else context.members
-    parallel_map(lambda member: lock.check(context.host(member), member, context.plan.run), members)
+        return None
+    run = context.plan.run
+    return journals.HeldLocks(
+        members=[context.plan.member(step.member)] if step.member else context.members,
+        path_of=lock.path_of,
+        holder={name: value for name, value in lock.holder_record(run, 0).items() if name != "epoch"},
+        check=lambda member: lock.check(context.host(member), member, run),
+    )
 
 
 def _retry_on_disconnect(context: Context, action: Callable[[], T]) -> T:

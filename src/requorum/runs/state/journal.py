@@ -14,8 +14,9 @@ import getpass
 import json
 import os
 import re
+import threading
 from collections import Counter
-from collections.abc import Mapping, Sequence
+from collections.abc import Callable, Mapping, Sequence
 from dataclasses import dataclass, field
 from pathlib import Path
 from typing import Any, TypeVar
@@ -34,6 +35,7 @@ from requorum.plans.effective_plan import Decision, ResurveyResult, apply_resurv
 from requorum.plans.model import Plan, PlanMember, StepKind, work_dir_of
 from requorum.plans.skip_host import skip_hosts
 from requorum.runs.state import formats
+from requorum.runs.state.host_copies import HostCopies
 from requorum.survey.evidence import codec
 
 _RUN_NAME = re.compile(r"[A-Za-z0-9][A-Za-z0-9-]*")
@@ -75,6 +77,16 @@ class KeptEdit:
     in_place: bool
 
 
+@dataclass(frozen=True, slots=True, kw_only=True)
+class HeldLocks:
+    """The locks that a line needs. ``check`` raises Locked for one whose file does not have the fields of ``holder``."""
+
+    members: Sequence[PlanMember]
+    path_of: Callable[[PlanMember], Path]
+    holder: Mapping[str, Any]
+    check: Callable[[PlanMember], None]
+
+
 @dataclass(slots=True)
 class Journal:
     """An open journal and the state that it has recorded so far.
@@ -110,6 +122,8 @@ class Journal:
     corrections: dict[str, tuple[str, Correction]] = field(default_factory=dict)
     edits: list[KeptEdit] = field(default_factory=list)
     agreed: Plan = field(init=False)
+    copies: HostCopies = field(init=False, default_factory=HostCopies, repr=False, compare=False)
+    _applying: threading.Lock = field(init=False, default_factory=threading.Lock, repr=False, compare=False)
 
     def __post_init__(self) -> None:
         self.agreed = self.plan
@@ -119,14 +133,31 @@ class Journal:
         """The path of the journal file on this machine."""
         return self.directory / "journal.jsonl"
 
-    def write(self, event: str, step: str = "", member: str = "", *, local_only: bool = False, **fields: Any) -> None:
+    def write(
+        self,
+        event: str,
+        step: str = "",
+        member: str = "",
+        *,
+        local_only: bool = False,
+        held: HeldLocks | None = None,
+        wait: bool = True,
+        **fields: Any,
+    ) -> None:
         """Durably append a line to the local journal and to the copy on ``member``, or on all members if none is given.
 
-        ``local_only`` skips the members' copies, for example because the members are not locked yet.
+        ``local_only`` skips the members' copies, for example because the members are not locked yet. With ``held``, a
+        lost lock raises Locked instead. Without ``wait``, only the local line is durable on return, and the copies are
+        once the next line is.
         """
         stamp = datetime.datetime.now(datetime.UTC).isoformat(timespec="milliseconds")
         line = {"at": stamp, "event": event, "step": step, "member": member, "by": current_operator(), **fields}
         raw = _encode(line)
+        recipients = [it for it in self.plan.members if not local_only and member in ("", it.name)]
+        if held:
+            written = parallel_map(lambda it: self._check_and_append(it, held, raw, it in recipients), held.members)
+            served = [it for it, is_written in zip(held.members, written, strict=True) if is_written]
+            recipients = [it for it in recipients if it not in served]
         try:
             append_only.append_durably(self.path, raw)
         except OSError as err:
@@ -135,17 +166,26 @@ class Journal:
         def append_on(recipient: PlanMember) -> None:
             try:
                 if host := self.connection_to(recipient):
-                    host.call(append_only.append_if_dir_exists, _member_journal_path(recipient, self.plan.run), raw)
+                    self.copies.append(host, _member_journal_path(recipient, self.plan.run), raw, wait=wait)
             except (RequorumError, OSError) as err:
                 undo_on_read_only_disk = event == UNDONE and isinstance(err, OSError) and err.errno == errno.EROFS
                 if member and not undo_on_read_only_disk:
                     raise
 
-        parallel_map(
-            append_on,
-            [recipient for recipient in self.plan.members if not local_only and member in ("", recipient.name)],
-        )
-        self._apply(line)
+        parallel_map(append_on, recipients)
+        if wait:
+            self.copies.wait()
+        with self._applying:
+            self._apply(line)
+
+    def _check_and_append(self, member: PlanMember, held: HeldLocks, raw: bytes, is_recipient: bool) -> bool:
+        """Raise Locked unless a member's lock is still held. Return whether the same call has appended the line."""
+        if is_recipient and (host := self.connection_to(member)):
+            path = _member_journal_path(member, self.plan.run)
+            if self.copies.append_if_held(host, path, raw, held.path_of(member), held.holder):
+                return True
+        held.check(member)
+        return False
 
     def record_takeover(self, earlier: str, member: PlanMember) -> None:
         """Mark the run ``earlier`` as finished, and record that this run took over from it.
