@@ -12,6 +12,7 @@ from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from requorum.base.errors import RequorumError
 from requorum.etcd.replay.provenance import NOT_CHECKED
 from requorum.hosts.connection import Connection, LocalConnection
+from requorum.hosts.parallel import parallel_map
 from requorum.survey.compare import altered_dbs, merge, pairwise
 from requorum.survey.compare.pairwise import DbFile
 from requorum.survey.compare.wals import ConnectionOf
@@ -289,14 +290,18 @@ def _compare_records(members: Sequence[MemberEvidence], connection_of: Connectio
     revisions = sorted({*(db.revision for db in dbs.values()), *(restored - {0})})
     compacted = {revision: _highest_compaction(dbs.values(), revision) for revision in revisions}
     wanted = tuple(sorted({*revisions, *compacted.values()}))
-    states_by_member: dict[str, dict[int, _State]] = {}
-    for member in members:
-        if member.name in dbs and connection_of(member).has_python:
-            try:
-                states = connection_of(member).call(data_dir.states_at, dbs[member.name].path, wanted)
-            except RequorumError:
-                continue
-            states_by_member[member.name] = dict(zip(wanted, states, strict=True))
+
+    def read_states(member: MemberEvidence) -> dict[int, _State] | None:
+        if member.name not in dbs or not connection_of(member).has_python:
+            return None
+        try:
+            states = connection_of(member).call(data_dir.states_at, dbs[member.name].path, wanted)
+        except RequorumError:
+            return None
+        return dict(zip(wanted, states, strict=True))
+
+    answers = zip(members, parallel_map(read_states, members), strict=True)
+    states_by_member = {member.name: states for member, states in answers if states is not None}
     return [
         Comparison.records(revision, _member_digests(dbs, states_by_member, revision, compacted[revision]))
         for revision in revisions

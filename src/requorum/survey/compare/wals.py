@@ -9,6 +9,7 @@ from collections.abc import Callable, Iterator, Sequence
 
 from requorum.base.errors import RequorumError
 from requorum.hosts.connection import Connection
+from requorum.hosts.parallel import parallel_map
 from requorum.survey.compare import pairwise
 from requorum.survey.compare.pairwise import DbFile, LiveDb
 from requorum.survey.evidence.model import Comparison, Fork, LogEvidence, MemberEvidence
@@ -44,8 +45,10 @@ def find_forks(members: Sequence[MemberEvidence], connection_of: ConnectionOf) -
 def _find_forks_in(group: Sequence[MemberEvidence], connection_of: ConnectionOf) -> list[Fork]:
     if len(group) < 2:
         return []
-    for first, last, term, holders in _shared_ranges(group):
-        if _range_differs(holders, (first, last), connection_of):
+    shared = _shared_ranges(group)
+    sums = _hash_sums(group, [(first, last) for first, last, _, _ in shared], connection_of) if shared else {}
+    for position, (first, last, term, holders) in enumerate(shared):
+        if len({sums[it.name][position] for it in holders if it.name in sums} - {None}) > 1:
             fork = _first_difference(holders, (first, last), term, connection_of)
             rest = [member for member in group if not any(member.name in names for names in fork.groups)]
             fork_points = [fork]
@@ -81,18 +84,14 @@ def _wal_of(member: MemberEvidence) -> LogEvidence:
 
 
 def _hash_sums(holders: Sequence[MemberEvidence], ranges: Sequence[Range], connection_of: ConnectionOf) -> _Sums:
-    sums: _Sums = {}
-    for member in holders:
+    def ask(member: MemberEvidence) -> tuple[int | None, ...] | None:
         try:
-            sums[member.name] = connection_of(member).call(data_dir.hash_sums, _wal_of(member).wal_dir, tuple(ranges))
+            return connection_of(member).call(data_dir.hash_sums, _wal_of(member).wal_dir, tuple(ranges))
         except RequorumError:
-            continue
-    return sums
+            return None
 
-
-def _range_differs(holders: Sequence[MemberEvidence], index_range: Range, connection_of: ConnectionOf) -> bool:
-    sums = {values[0] for values in _hash_sums(holders, [index_range], connection_of).values()} - {None}
-    return len(sums) > 1
+    answers = zip(holders, parallel_map(ask, holders), strict=True)
+    return {member.name: sums for member, sums in answers if sums is not None}
 
 
 def _first_difference(
