@@ -1,8 +1,11 @@
 """Read and rewrite configuration files on a host. Files larger than :data:`MAX_BYTES` are rejected."""
 
+from collections.abc import Sequence
+from functools import partial
 from pathlib import Path
 
 from requorum.base.errors import UsageError
+from requorum.hosts import batching
 from requorum.hosts.connection import Connection
 from requorum.hosts.system import files
 
@@ -23,6 +26,11 @@ def read(host: Connection, path: Path | str) -> bytes:
     raw = host.call(files.read_head, Path(path), MAX_BYTES + 1)
     check_size(raw, str(path))
     return raw
+
+
+def read_ahead(host: Connection, paths: Sequence[str]) -> None:
+    """Fetch files in one request, if the caller's block remembers them for :func:`read`."""
+    batching.read_ahead(host, *(partial(files.read_head, Path(path), MAX_BYTES + 1) for path in paths))
 
 
 def check_size(raw: bytes, path: str) -> None:

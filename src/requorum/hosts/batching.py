@@ -9,6 +9,7 @@ Invariants:
 import contextlib
 from collections.abc import Iterator
 from functools import partial
+from typing import Any
 
 from requorum.hosts.connection import Connection
 from requorum.hosts.remote import RemoteConnection
@@ -37,7 +38,7 @@ def remembering(*hosts: Connection, read_only: bool = False) -> Iterator[None]:
         yield
 
 
-def read_ahead(host: Connection, *calls: "partial[object]") -> None:
+def read_ahead(host: Connection, *calls: "partial[Any]") -> None:
     """Within :func:`remembering`, make calls that change nothing in one request. Each result waits for its caller.
 
     A result that is not repeatable is used once. Raises Unreachable.

@@ -19,10 +19,12 @@ from requorum.deployments.controlplane import components
 from requorum.deployments.values import Deployment
 from requorum.etcd import datadir, versions
 from requorum.etcd.faults import EtcdFileError
+from requorum.hosts import batching
 from requorum.hosts.connection import Connection, Connections, LocalConnection
 from requorum.hosts.etcd_programs.binaries import Binaries
 from requorum.hosts.location import origin_of
 from requorum.hosts.parallel import Task, parallel_map
+from requorum.hosts.system import files as host_files
 from requorum.hosts.system import net
 from requorum.inventory.inventory import Host, Inventory
 from requorum.survey.comparison import WAL_HASH_KEY, ComparisonResults, compare_with_backups
@@ -110,21 +112,24 @@ def survey_hosts(
             listing.wait()
         return expand_supplied(names, backups)
 
-    members, host_evidence, given = _run_together(member_jobs, host_jobs, snapshot_job)
-    members = _read_again_while_starting(members, member_jobs, connections)
-    members = distribution.recognize(members, hosts, connections)
-    on_hosts = all(advice_for(member).has_host for member in members)
-    if on_hosts and (powered_off or locating.may_lack_a_host(members)):
-        host_evidence = parallel_map(lambda host: locating.with_installed(connections[host.name], host), host_evidence)
-    assumed = {host.name for host in hosts if host.assumed}
-    etcd_optional = {host.name for host in host_evidence if host.name in assumed and host.has_api_server}
-    members = [member for member in members if not (member.absent and member.host in etcd_optional)]
-    members = leftovers.drop_member_dirs(members)
-    members = [peer_urls.among_others(member, members, connections[member.host]) for member in members]
-    measured = Task(partial(start_facts.measure, members, host_evidence, connections), daemon=True)
-    members = status.with_hashes(members, lambda member: connections[member.host])
-    members = acknowledged.with_acknowledged(members, connections)
-    facts, host_evidence = measured.result()
+    with batching.remembering(*(connections[host.name] for host in hosts), read_only=True):
+        members, host_evidence, given = _run_together(member_jobs, host_jobs, snapshot_job)
+        members = _read_again_while_starting(members, member_jobs, connections)
+        members = distribution.recognize(members, hosts, connections)
+        on_hosts = all(advice_for(member).has_host for member in members)
+        if on_hosts and (powered_off or locating.may_lack_a_host(members)):
+            host_evidence = parallel_map(
+                lambda host: locating.with_installed(connections[host.name], host), host_evidence
+            )
+        assumed = {host.name for host in hosts if host.assumed}
+        etcd_optional = {host.name for host in host_evidence if host.name in assumed and host.has_api_server}
+        members = [member for member in members if not (member.absent and member.host in etcd_optional)]
+        members = leftovers.drop_member_dirs(members)
+        members = [peer_urls.among_others(member, members, connections[member.host]) for member in members]
+        measured = Task(partial(start_facts.measure, members, host_evidence, connections), daemon=True)
+        members = status.with_hashes(members, lambda member: connections[member.host])
+        members = acknowledged.with_acknowledged(members, connections)
+        facts, host_evidence = measured.result()
     members = [*map(start_facts.with_facts, members, facts)]
     stored = listed.seen_from(Disks.of(members)) if (listed := listing.result()) else None
     selection = Selection(members, given, backups, own_run, stored, places.on_this_machine(inventory))
@@ -147,6 +152,7 @@ def _read_again_while_starting(
         if not (has_leader and any(liveness.is_starting(connections[it.host], it) for it in members)):
             break
         time.sleep(REREAD_SECONDS)
+        batching.forget(*(connections[member.host] for member in members))
         members = parallel_map(lambda job: job(), jobs, limit=MAX_PARALLEL_READS, abandon=True)
     return members
 
@@ -319,6 +325,7 @@ def survey_member(
         if located is None:
             reason = Unknown(code="not-installed", unknown=kinds.not_found_message(host.etcd))
             return _unlocated_member(host, connection, reason)
+        _read_files_ahead(connection, located.config)
         deployment, config = located.deployment, client_tls.choose(connection, located.config)
         local_process = deployment and not deployment.supervised and connection.local
         member = read_dir(
@@ -347,6 +354,17 @@ def survey_member(
         return _unknown_member(host, _reason_for(err), reachable=not isinstance(err, Unreachable))
 
 
+def _read_files_ahead(connection: Connection, config: MemberConfig) -> None:
+    """Fetch a member's certificates in one request. Several checks read them."""
+    paths = [Path(path) for path in dict.fromkeys((*config.certificates, config.ca, config.cert)) if path]
+    batching.read_ahead(
+        connection,
+        *(partial(host_files.read_file, path) for path in paths),
+        *(partial(host_files.read_head, path, client_tls.MAX_BYTES) for path in paths),
+        *(partial(host_files.read_size, path) for path in config.private_keys),
+    )
+
+
 def _with_storage(member: MemberEvidence, storage: str) -> MemberEvidence:
     """Say which volume was read if it has no data. A path in a container does not tell the operator that."""
     if not (storage and member.has_no_files and isinstance(member.db, Unknown)):
@@ -372,11 +390,13 @@ def _with_host_facts(connection: Connection, member: MemberEvidence, config: Mem
         config = name_resolution.with_peer_urls(member.known_config or config, urls)
         member = dataclasses.replace(member, config=config)
     of_peers = [url for peer in peer_urls.listed_peers(member) for url in peer.peer_urls]
+    recorded = Task(partial(shutdown_record.with_records, connection, member), daemon=True)
+    clock = connection.call(net.read_clock)
     return dataclasses.replace(
-        shutdown_record.with_records(connection, member),
+        recorded.result(),
         checked_revision=checked_revision.read(member.known_config or config),
         certificates=_read_certificates(connection, config),
-        clock=connection.call(net.read_clock),
+        clock=clock,
         unresolved=surroundings.of(connection).unresolved_names(config, of_peers),
         still_at=name_resolution.equivalent_peer_urls(connection, config, peer_urls.recorded(member)),
     )
@@ -459,6 +479,8 @@ def read_dir(
     if isinstance(live, LiveEvidence) and isinstance(wal, LogEvidence) and live.member_id == wal.member_id:
         # With authentication enabled, the status may lack the cluster id.
         live = dataclasses.replace(live, cluster_id=live.cluster_id or wal.cluster_id)
+    scan = Task(lambda: leftovers.scan(connection, layout, wal, process, deployment, others), daemon=True)
+    batching.read_ahead(connection, partial(disk_layout.read_layout, layout), partial(data_dir.disk_identity, layout))
     return MemberEvidence(
         name=config.name if config else name,
         host=name if config else os.uname().nodename,
@@ -476,7 +498,7 @@ def read_dir(
         tail=replay,
         tools=binaries,
         disk=connection.call(data_dir.disk_identity, layout) if connection.has_python else (),
-        around=leftovers.scan(connection, layout, wal, process, deployment, others),
+        around=scan.result(),
     )
 
 

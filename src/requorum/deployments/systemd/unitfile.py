@@ -101,6 +101,7 @@ def _with_specifiers(word: str, loaded: Sequence[str]) -> str:
 
 def read_assignments(host: Connection, unit: Unit) -> tuple[Assignment, ...]:
     """Return the [Service] assignments of a unit and its drop-ins, in systemd's order."""
+    hostfile.read_ahead(host, [*paths_of(unit), *unit.env_files])
     return read_files(host, paths_of(unit))
 
 

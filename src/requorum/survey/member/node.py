@@ -7,6 +7,7 @@ import os
 import re
 from collections.abc import Iterator, Sequence
 from dataclasses import replace
+from functools import partial
 from pathlib import Path
 
 from requorum.base.errors import RequorumError
@@ -15,6 +16,7 @@ from requorum.deployments.controlplane import pods, programs, readiness
 from requorum.deployments.controlplane.programs import API_SERVER, Launch
 from requorum.deployments.kubelet import Kubelet
 from requorum.deployments.staticpod import cgroups, supervision
+from requorum.hosts import batching
 from requorum.hosts.connection import Connection
 from requorum.hosts.system import commands, cri, files, net, pod_logs, processes, systemd, unit_endings
 from requorum.hosts.system.systemd import Unit
@@ -48,7 +50,9 @@ def with_node(host: HostEvidence, members: Sequence[MemberEvidence], connection:
 
 def _examine(host: Connection, evidence: HostEvidence, members: Sequence[MemberEvidence]) -> NodeFacts:
     node = kubelet.read(host)
-    faults, starting = host.call(node_files.check_kubelet, _kubelet_files(host, node))
+    own_files = _kubelet_files(host, node)
+    batching.read_ahead(host, partial(node_files.check_kubelet, own_files), partial(processes.list_processes))
+    faults, starting = host.call(node_files.check_kubelet, own_files)
     running = {programs.identify(it.words): it for it in host.call(processes.list_processes) if it.on_host}
     # A pod that requorum has fenced is not broken, but its files must be sound before a run starts it.
     down = [pod for pod in evidence.pods if pod.program not in running and not pods.read_state(host, pod).running]

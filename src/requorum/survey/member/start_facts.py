@@ -42,8 +42,9 @@ def measure(
     serving = all(state_of(member).state == "serving" for member in members)
 
     def examine(host: HostEvidence) -> HostEvidence:
-        host = node.with_node(host, members, connections[host.name])
-        return host if serving else _with_certificates(host, connections[host.name])
+        connection = connections[host.name]
+        certified = Task(lambda: host if serving else _with_certificates(host, connection))
+        return replace(node.with_node(host, members, connection), certificates=certified.result().certificates)
 
     examined = Task(lambda: parallel_map(examine, hosts))
     untrusted = Task(lambda: {} if serving else _find_untrusted(members, connections))
