@@ -147,20 +147,46 @@ def _stop_service(host: Connection, service: Service, grace: float) -> None:
         host.call(systemd.stop, service.unit)
 
 
+def read_all_fences(host: Connection, components: Sequence[Component]) -> dict[Component, tuple[str, ...]]:
+    """Return the runs that fence each component now."""
+    shown = _show_units(host, components)
+    found: dict[Component, tuple[str, ...]] = {}
+    for component in components:
+        if isinstance(component, ControlPod):
+            found[component] = parked_manifests.fences(host, Path(component.manifest))
+        elif component.engine:
+            found[component] = fences.list_runs(host, component.engine, component.unit)
+        else:
+            found[component] = shown[component].fences
+    return found
+
+
 def read_fences(host: Connection, component: Component) -> tuple[str, ...]:
     """Return the runs that fence a component now."""
-    if isinstance(component, ControlPod):
-        return parked_manifests.fences(host, Path(component.manifest))
-    if component.engine:
-        return fences.list_runs(host, component.engine, component.unit)
-    return host.call(systemd.show_units, [component.unit])[0].fences
+    return read_all_fences(host, [component])[component]
+
+
+def read_states(host: Connection, components: Sequence[Component]) -> dict[Component, State]:
+    """Return whether each component is running now."""
+    shown = _show_units(host, components)
+    found: dict[Component, State] = {}
+    for component in components:
+        if isinstance(component, ControlPod):
+            found[component] = pods.read_state(host, component)
+        elif component.engine:
+            found[component] = containers.read_state(host, component)
+        else:
+            found[component] = units.state_of(shown[component])
+    return found
 
 
 def read_state(host: Connection, component: Component) -> State:
     """Return whether a component is running now."""
-    if isinstance(component, ControlPod):
-        return pods.read_state(host, component)
-    return containers.read_state(host, component) if component.engine else units.read_state(host, component)
+    return read_states(host, [component])[component]
+
+
+def _show_units(host: Connection, components: Sequence[Component]) -> dict[Service, systemd.Unit]:
+    return units.show(host, [service for service in services_in(components) if not service.engine])
 
 
 def read_launch(host: Connection, component: Component) -> Launch:

@@ -11,10 +11,12 @@ from requorum.deployments.controlplane import components, programs
 from requorum.deployments.controlplane.components import Component
 from requorum.deployments.controlplane.programs import API_SERVER, Launch, State
 from requorum.deployments.staticpod.values import ControlPod
+from requorum.hosts import batching
 from requorum.hosts.connection import Connection
 from requorum.hosts.system import net
 
 READY_SECONDS = 120.0
+POLL_SECONDS = 0.25
 STEADY_SECONDS = 2.0
 """How long one process must run, or a component must stay down. A missing key or a bad flag ends a process sooner."""
 MAX_EXITS = 3
@@ -78,6 +80,13 @@ class Watch:
         return self.state.running and self._now - self._since >= STEADY_SECONDS * (1 + 2 * len(self.ended))
 
     @property
+    def seconds_until_steady(self) -> float:
+        """How long a component that has never exited must still run, or 0 for any other."""
+        if self.ended or not self.state.running:
+            return 0.0
+        return max(self._since + STEADY_SECONDS - self._now, 0.0)
+
+    @property
     def failure(self) -> str:
         """Why waiting is pointless, or an empty string."""
         if self.state.final and self._now - self._since >= STEADY_SECONDS:
@@ -90,19 +99,19 @@ def wait(host: Connection, watched: Sequence[Component]) -> tuple[str, ...]:
     watches = {component: Watch() for component in watched}
     failed: dict[Component, str] = {}
     pending: dict[Component, str] = {}
-    for _ in attempts(READY_SECONDS, 0.25):
+    for _ in attempts(READY_SECONDS, POLL_SECONDS):
         pending = {}
-        for component, watch in watches.items():
-            if component in failed:
-                continue
-            watch.add(components.read_state(host, component), time.monotonic())
+        states = components.read_states(host, [it for it in watches if it not in failed])
+        for component, state in states.items():
+            watch = watches[component]
+            watch.add(state, time.monotonic())
             # The other components can exit for as long as the API server is starting.
             excused = any(other.program == API_SERVER for other in pending) and component.program != programs.KUBELET
             if watch.failure and not excused:
                 failed[component] = _explain(host, component, watch.failure)
             elif not watch.steady:
                 pending[component] = "it does not stay running"
-            elif component.program == API_SERVER and (why := ask(host, components.read_launch(host, component))):
+            elif component.program == API_SERVER and (why := _ask_component(host, component)):
                 pending[component] = why
             if excused and len(watch.ended) > 1:
                 watch.ended = {watch.state.attempt}
@@ -110,9 +119,16 @@ def wait(host: Connection, watched: Sequence[Component]) -> tuple[str, ...]:
             pending = {it: why for it, why in pending.items() if not isinstance(it, ControlPod)}
         if not pending:
             break
+        # A restart changes a component's attempt, so one look at the end shows whether it has stayed up.
+        time.sleep(max(min(watches[it].seconds_until_steady for it in pending) - POLL_SECONDS, 0))
     for component, why in pending.items():
         failed[component] = _explain(host, component, f"is not ready after {READY_SECONDS:.0f} s ({why})")
     return tuple(failed.values())
+
+
+def _ask_component(host: Connection, server: Component) -> str:
+    with batching.remembering(host):
+        return ask(host, components.read_launch(host, server))
 
 
 def _explain(host: Connection, component: Component, problem: str) -> str:

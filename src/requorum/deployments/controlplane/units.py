@@ -86,9 +86,14 @@ def _volumes(argv: Sequence[str]) -> tuple[tuple[str, str], ...]:
     return tuple((os.path.normpath(pair[1]), pair[0]) for pair in pairs)
 
 
-def read_state(host: Connection, service: Service) -> State:
-    """Return a unit's current state."""
-    (unit,) = host.call(systemd.show_units, [service.unit])
+def show(host: Connection, services: Sequence[Service]) -> dict[Service, systemd.Unit]:
+    """Return the current unit of each service, from one call."""
+    names = [service.unit for service in services]
+    return dict(zip(services, host.call(systemd.show_units, names), strict=True)) if names else {}
+
+
+def state_of(unit: systemd.Unit) -> State:
+    """Return a unit's state."""
     return State(
         running=unit.active in ("active", "reloading"),
         attempt=unit.invocation or str(unit.main_pid or ""),  # older systemd has no invocation IDs

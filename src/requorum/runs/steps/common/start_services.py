@@ -61,7 +61,9 @@ def do(context: Context, host: PlanHost) -> StartedServices:
     if not (rejoins or not_ready):
         not_ready = wait_until_ready(connection, host)
     wanted: list[components.Component] = [*(it for it in services if it.wanted), *host.pods]
-    fenced = {components.name_of(it): runs for it in wanted if (runs := components.read_fences(connection, it))}
+    fenced = {
+        components.name_of(it): runs for it, runs in components.read_all_fences(connection, wanted).items() if runs
+    }
     started = [name for name in map(components.name_of, wanted) if name not in fenced]
     return StartedServices(
         started=tuple(started),
@@ -100,7 +102,7 @@ def wait_until_ready(connection: Connection, host: PlanHost) -> tuple[str, ...]:
     # A disabled unit that had failed is not started, but nobody chose to stop it, so it is reported.
     covered = {it.program for it in host.components if components.is_wanted(it)}
     expected = [it for it in host.services if it.wanted or (it.active == "failed" and it.program not in covered)]
-    watched: list[components.Component] = [it for it in expected if not components.read_fences(connection, it)]
+    watched = [it for it, runs in components.read_all_fences(connection, expected).items() if not runs]
     kubelets = components.kubelets_in(host.services)
     if any(it in watched or components.read_state(connection, it).running for it in kubelets):
         watched += [pod for pod in host.pods if not components.read_fences(connection, pod)]

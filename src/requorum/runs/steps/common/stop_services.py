@@ -9,6 +9,7 @@ from requorum.deployments.controlplane import manual_commands as service_command
 from requorum.deployments.run_names import is_power_run
 from requorum.deployments.staticpod.values import ControlPod
 from requorum.deployments.values import MANUAL_FENCE_PREFIX
+from requorum.hosts import batching
 from requorum.hosts.connection import Connection
 from requorum.plans.model import Plan, PlanHost, PlanMember
 from requorum.runs.support.context import Context
@@ -108,8 +109,10 @@ def inherited_fences(plan: Plan) -> frozenset[str]:
 def keep_stopped(context: Context, host: PlanHost) -> None:
     """Stop the host's services again if any has been restarted or unfenced since this run stopped them."""
     connection, run = context.connections[host.name], context.plan.run
-    restarted = any(components.read_state(connection, service).running for service in host.services)
-    if restarted or any(run not in components.read_fences(connection, it) for it in host.components):
+    with batching.remembering(connection):
+        states = components.read_states(connection, host.services)
+        fences = components.read_all_fences(connection, host.components)
+    if any(state.running for state in states.values()) or any(run not in runs for runs in fences.values()):
         stop(context, host)
 
 
