@@ -29,7 +29,7 @@ def _loggable_args(function: Callable[..., object], args: Sequence[object]) -> l
     name = f"{function.__module__.rpartition('.')[2]}.{function.__name__}"
     if name.startswith("client.ctl"):
         return ["etcdctl", *words]
-    return words if function is commands.run else [name, *filter(_LOGGABLE.fullmatch, words)]
+    return words if function in (commands.run, commands.query) else [name, *filter(_LOGGABLE.fullmatch, words)]
 
 
 def _describe_call(function: Callable[..., object], args: Sequence[object]) -> str:

@@ -14,6 +14,7 @@ from requorum.deployments.config import MemberConfig
 from requorum.deployments.systemd import finding, observation, old_drop_in, unitfile, unitsettings
 from requorum.deployments.systemd.editing import Draft, Reader
 from requorum.deployments.systemd.values import SystemdDeployment, UnitSpec
+from requorum.hosts import batching
 from requorum.hosts.connection import Connection
 from requorum.hosts.system import commands, files, net, processes, systemd, unit_endings
 from requorum.hosts.system.ending import Ending
@@ -146,10 +147,11 @@ def _draft(
 
 def _write(host: Connection, texts: Mapping[str, str], run: str) -> None:
     """Replace files, with their owners and modes. A symbolic link stays, and its target is replaced."""
-    for name, text in texts.items():
-        path = host.call(files.resolve, Path(name))
-        host.call(files.keep_original, path, run)
-        host.call(files.write_with_metadata, path, hostfile.encode(text), files.aside_path(path, run))
+    with batching.deferring(host):
+        for name, text in texts.items():
+            path = host.call(files.resolve, Path(name))
+            host.call(files.keep_original, path, run)
+            host.call(files.write_with_metadata, path, hostfile.encode(text), files.aside_path(path, run))
 
 
 def remove_old_drop_in(host: Connection, deployment: SystemdDeployment, run: str, reader: Reader) -> None:
@@ -224,14 +226,16 @@ def restore_config(host: Connection, deployment: SystemdDeployment, run: str, ho
 
 def stop(host: Connection, deployment: SystemdDeployment, directories: Sequence[Path]) -> tuple[int, ...]:
     """Stop the unit and any stray etcd that uses ``directories``. Return the PIDs of stray processes."""
-    host.call(systemd.stop, deployment.unit)
-    return host.call(processes.stop_holders, list(directories))
+    with batching.deferring(host):
+        host.call(systemd.stop, deployment.unit)
+        return host.call(processes.stop_holders, list(directories))
 
 
 def start(host: Connection, deployment: SystemdDeployment, _: Path) -> None:
     """Start the unit without waiting, because a Type=notify unit becomes active only once the cluster has quorum."""
-    host.call(systemd.record_invocation, deployment.unit)
-    host.call(systemd.start, [deployment.unit], wait=False)
+    with batching.deferring(host):
+        host.call(systemd.record_invocation, deployment.unit)
+        host.call(systemd.start, [deployment.unit], wait=False)
 
 
 def start_blocker(host: Connection, deployment: SystemdDeployment) -> str:

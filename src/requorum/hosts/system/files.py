@@ -15,6 +15,7 @@ import os
 import pwd
 import shutil
 import stat
+from collections.abc import Sequence
 from pathlib import Path
 
 from requorum.etcd.faults import open_regular
@@ -169,6 +170,12 @@ def write_unless_exists(path: Path, data: bytes) -> None:
     """Write a file durably, unless it exists."""
     if not check_exists(path):
         write_durably(path, data)
+
+
+@composite
+def measure_room(directory: Path, paths: Sequence[Path]) -> tuple[int, int]:
+    """Return the free bytes in a directory, and the size of the largest of ``paths``."""
+    return measure_free_space(directory), max(map(read_size_or_zero, paths))
 
 
 def _write(path: Path, data: bytes, mode: int) -> None:
@@ -373,6 +380,7 @@ def read_size(path: str) -> int:
     return os.stat(path).st_size
 
 
+@primitive
 def measure_free_space(path: Path) -> int:
     """Return the bytes available on the file system that contains ``path`` or its nearest existing parent."""
     while not path.exists():
@@ -410,6 +418,7 @@ def check_writable(directory: Path, user: str) -> bool:
     return info.st_mode & 0o003 == 0o003
 
 
+@primitive
 def read_size_or_zero(path: Path) -> int:
     """Return the size of a file in bytes, or 0 if it does not exist."""
     try:

@@ -13,7 +13,7 @@ from requorum.deployments.config import MemberConfig
 from requorum.etcd import datadir
 from requorum.hosts.connection import Connection, Connections
 from requorum.hosts.etcd_programs.binaries import Binaries
-from requorum.hosts.parallel import Task
+from requorum.hosts.parallel import Task, in_background
 from requorum.hosts.system import commands, files, member_files, processes
 from requorum.hosts.timeouts import timeout_for_size
 from requorum.plans.model import DirPair, Plan, PlanMember, Step, dir_pairs, stored_trees, work_dir_of
@@ -49,6 +49,7 @@ class Context:
     - ``read_ahead``: the data read from the members' dbs while the source was being built.
     - ``sent_ahead``: the checksum of a db that every other member has received, with the number of relayed copies.
     - ``copies``: local copies of files from hosts without Python (:mod:`requorum.runs.support.mirrors`).
+    - ``checked_before_lock``: what the checks found on each member whose turn to be locked has not come yet.
     - ``blocked_since``: when each etcd thread was first seen blocked on disk I/O.
     - ``check_resurvey``: raises RequorumError to reject the survey and the updated plan that follow fencing.
     - ``tell``: shows a note to the operator.
@@ -72,6 +73,7 @@ class Context:
     read_ahead: list[PrecomputedDigests] = field(default_factory=list)
     sent_ahead: dict[str, int] = field(default_factory=dict)
     copies: Copies = field(default_factory=Copies)
+    checked_before_lock: dict[str, Exception | None] = field(default_factory=dict)
     blocked_since: dict[str, float] = field(default_factory=dict)
     check_resurvey: Callable[[Survey, Plan], None] | None = None
     interrupted: Callable[[], bool] = lambda: False
@@ -203,7 +205,8 @@ def require_fenced(context: Context, member: PlanMember) -> None:
     if member in context.plan.only_read:
         require_stopped(context, member)
         return
-    fence = kinds.driver_for(member.deployment).fenced_by(context.host(member), member.deployment)
+    with in_background(lambda: is_running(context, member)) as running:
+        fence = kinds.driver_for(member.deployment).fenced_by(context.host(member), member.deployment)
     if fence != context.plan.run:
         raise RequorumError(
             f"{member.name}: this run's fence is no longer in place "
@@ -211,7 +214,8 @@ def require_fenced(context: Context, member: PlanMember) -> None:
             hint="a person or a configuration management tool overwrote the file; prevent further changes, "
             "then resume the run",
         )
-    require_stopped(context, member)
+    if running.result():
+        require_stopped(context, member)
 
 
 def save_snapshot(context: Context, member: PlanMember, path: Path) -> None:

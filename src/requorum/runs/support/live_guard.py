@@ -10,7 +10,7 @@ from requorum.base.errors import Refused, RequorumError
 from requorum.base.messages.hint import Hint
 from requorum.base.messages.suggestion import suggest
 from requorum.hosts.connection import Connection, LocalConnection
-from requorum.hosts.parallel import parallel_map
+from requorum.hosts.parallel import in_background, parallel_map
 from requorum.plans import gates
 from requorum.plans.model import Plan, PlanMember
 from requorum.runs.support.context import Context
@@ -133,9 +133,10 @@ def _state_of(context: Context, member: PlanMember) -> State | None:
     """Return a member's state now, or None if its host fails. The step itself reports that."""
     host, config = context.host(member), member.config
     try:
-        if health.check(host, config, lambda: context.binaries_of(member)).serving:
-            return "serving"
-        if not status.is_listening(host, config.endpoint):
+        with in_background(lambda: status.is_listening(host, config.endpoint)) as listening:
+            if health.check(host, config, lambda: context.binaries_of(member)).serving:
+                return "serving"
+        if not listening.result():
             return "down"
         _, live = liveness.examine(host, config, context.binaries_of(member), liveness.read_process(host, config))
     except RequorumError:

@@ -6,9 +6,11 @@ from pathlib import Path
 
 import msgspec
 
-from requorum.base.errors import Refused
+from requorum.base.errors import Refused, RequorumError
 from requorum.base.shell.shellwords import Line, Syntax, line
 from requorum.deployments import kinds, kubelet
+from requorum.hosts import batching
+from requorum.hosts.parallel import parallel_map
 from requorum.hosts.system import append_only, files
 from requorum.plans.model import Plan, PlanMember, work_dir_of
 from requorum.runs.state import journal, lock, takeover
@@ -39,22 +41,25 @@ def do(context: Context, member: PlanMember) -> Locked:
 
     The disk operations that the run needs are tested first, before anything is stopped.
     """
-    refuse_if_live(context, [member])
-    if context.plan.switches:
-        _require_image(context, member)
-    elif context.fresh:
-        probe_disk(context, member, space_needed(context, member))
-        require_binaries_and_image(context, member)
+    if not (context.checked_before_lock or context.plan.switches):  # the locks are taken in order, but not the checks
+        names = {step.member for step in context.steps() if step.kind == "lock"}
+        locked = [it for it in context.members if it.name in names]
+        results = parallel_map(partial(_find_obstacle, context), locked)
+        context.checked_before_lock.update(zip((it.name for it in locked), results, strict=True))
+    if member.name not in context.checked_before_lock:
+        _check(context, member)
+    elif obstacle := context.checked_before_lock.pop(member.name):
+        raise obstacle
     kinds.provide_storage(context.host(member), member.deployment)
     host = context.host(member)
     work = context.work_dir(member)
-    host.call(files.make_dir, work)
-    if not host.call(files.check_exists, work / "plan.json"):
-        host.call(files.write_durably, work / "plan.json", msgspec.json.encode(context.journal.agreed))
     is_stale = partial(_is_lock_stale, context, member)
-    earlier = lock.acquire(
-        host, member, context.plan.run, context.epoch, take_over=context.take_over, has_ended=is_stale
-    )
+    with batching.deferring(host):
+        host.call(files.make_dir, work)
+        host.call(files.write_unless_exists, work / "plan.json", msgspec.json.encode(context.journal.agreed))
+        earlier = lock.acquire(
+            host, member, context.plan.run, context.epoch, take_over=context.take_over, has_ended=is_stale
+        )
     lock.claim_host(host, member)
     if journal.is_run_name(earlier):
         unblock_clients(host, member)
@@ -65,6 +70,24 @@ def do(context: Context, member: PlanMember) -> Locked:
     if not context.plan.switches:
         host.call(append_only.reserve, work / "journal.jsonl", journal.RESERVED_BYTES)
     return Locked(work=str(work))
+
+
+def _find_obstacle(context: Context, member: PlanMember) -> Exception | None:
+    try:
+        _check(context, member)
+    except (RequorumError, OSError) as err:
+        return err
+    return None
+
+
+def _check(context: Context, member: PlanMember) -> None:
+    """Raise RequorumError if the run must not lock a member, or could not do its work there."""
+    refuse_if_live(context, [member])
+    if context.plan.switches:
+        _require_image(context, member)
+    elif context.fresh:
+        probe_disk(context, member, space_needed(context, member))
+        require_binaries_and_image(context, member)
 
 
 def _is_lock_stale(context: Context, member: PlanMember, run: str) -> bool:

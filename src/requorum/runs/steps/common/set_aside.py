@@ -8,6 +8,7 @@ from requorum.base.messages.hint import Hint
 from requorum.base.messages.suggestion import suggest
 from requorum.base.shell.shellwords import Line
 from requorum.deployments import kinds
+from requorum.hosts.parallel import parallel_map
 from requorum.hosts.system import files, member_files, ownership
 from requorum.plans.model import Plan, PlanMember, dir_pairs
 from requorum.runs.state.journal import Journal
@@ -43,9 +44,8 @@ def do(context: Context, member: PlanMember) -> SetAside:
     # Preflight has checked a data dir that was there. A restored member gets its owner with its new files.
     if member.role == "replace" and kinds.denied_paths(host, member.deployment, member.config):
         host.call(ownership.give_to_user, data_dir, Path(member.place.wal_dir), member.deployment.user)
-    listings = [
-        host.call(member_files.list_sizes, Path(part.kept), wal=part.is_wal) for part in parts(context, member, "old")
-    ]
+    kept = parts(context, member, "old")
+    listings = parallel_map(lambda part: host.call(member_files.list_sizes, Path(part.kept), wal=part.is_wal), kept)
     return SetAside(moved=moved, files=tuple(file for listing in listings for file in listing))
 
 

@@ -7,6 +7,7 @@ from pathlib import Path
 
 from requorum.base.shell.shellwords import Line
 from requorum.deployments import hostfile, kinds, rereading
+from requorum.hosts import batching
 from requorum.hosts.system import processes
 from requorum.plans.model import Plan, PlanMember
 from requorum.runs.steps.common import pin_images, stop_services
@@ -43,7 +44,8 @@ def runbook_lines(plan: Plan, member: PlanMember) -> tuple[Line, ...]:
 def do(context: Context, member: PlanMember) -> Started:
     """Start the member's etcd without waiting for quorum, which needs the other members to start too."""
     host, driver = context.host(member), kinds.driver_for(member.deployment)
-    digest = _digest_config(context, member)
+    with batching.remembering(host):
+        digest = _digest_config(context, member)
     if _needs_restart(context, member, digest):
         driver.stop(host, member.deployment, member_directories(member))
     if host.call(processes.find_holders, member_directories(member)):

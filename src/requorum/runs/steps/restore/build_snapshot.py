@@ -12,7 +12,7 @@ from requorum.base.shell.shellwords import Line, comment, line
 from requorum.etcd import datadir
 from requorum.etcd.messages import Entry
 from requorum.etcd.wal import waldir
-from requorum.hosts import transfer
+from requorum.hosts import batching, transfer
 from requorum.hosts.location import Location
 from requorum.hosts.parallel import in_background
 from requorum.hosts.system import files
@@ -133,8 +133,9 @@ def do(context: Context, member: PlanMember) -> BuiltSource:
             try:
                 snapshot = _build_to_revision(context, member, recipe)
             finally:
-                host.call(files.remove_created, copied_db)
-                host.call(files.remove_created, work / SLICES_DIRECTORY)
+                with batching.deferring(host):
+                    host.call(files.remove_created, copied_db)
+                    host.call(files.remove_created, work / SLICES_DIRECTORY)
     require_same_snapshot(context)
     context.read_ahead[:] = filter(None, [reading.result()])
     return BuiltSource(path=snapshot.path, revision=snapshot.revision, size=snapshot.size)

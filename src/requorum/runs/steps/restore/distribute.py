@@ -9,7 +9,8 @@ from pathlib import Path
 
 from requorum.base.errors import Refused, RequorumError
 from requorum.base.shell.shellwords import INTO, PIPE, Line, Syntax, comment, join, line, operands
-from requorum.hosts.parallel import parallel_map
+from requorum.hosts import batching
+from requorum.hosts.parallel import Task, parallel_map
 from requorum.hosts.system import files
 from requorum.plans.model import Plan, PlanMember, dir_pairs, stages_early
 from requorum.runs.steps.restore import stage
@@ -54,9 +55,11 @@ def do(context: Context, _: None) -> Distributed:
     owner = context.plan.member(context.plan.source_on)
     expected = _staging_result(context, owner).sha256
     source = restored_db(context, owner)
-    size = context.host(owner).call(files.read_size, str(source))
+    measured = Task(lambda: context.host(owner).call(files.read_size, str(source)), daemon=True)
     others = [member for member in context.plan.started if member.name != owner.name]
-    lacking = [member for member in others if not _matches(context, member, restored_db(context, member), expected)]
+    has_it = parallel_map(lambda member: _matches(context, member, restored_db(context, member), expected), others)
+    lacking = [member for member, matches in zip(others, has_it, strict=True) if not matches]
+    size = measured.result()
     relayed = context.sent_ahead.pop(expected, None)
     if relayed is None:  # this process has not verified the copies
         paths = [(member, stage.incoming_db(context, member)) for member in lacking]
@@ -67,10 +70,11 @@ def do(context: Context, _: None) -> Distributed:
 
     def accept(member: PlanMember) -> None:
         host, db = context.host(member), restored_db(context, member)
-        if member in lacking:
-            host.call(files.remove_created, files.partial_path(db))  # from a transfer by an older release
-            host.call(files.replace_durably, stage.incoming_db(context, member), db)
-        chown_and_sync(context, member)
+        with batching.deferring(host):
+            if member in lacking:
+                host.call(files.remove_created, files.partial_path(db))  # from a transfer by an older release
+                host.call(files.replace_durably, stage.incoming_db(context, member), db)
+            chown_and_sync(context, member)
 
     parallel_map(accept, others)
     return Distributed(sha256=expected, sent=len(lacking), relayed=relayed, bytes=size)

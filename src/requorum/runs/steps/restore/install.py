@@ -6,6 +6,7 @@ from pathlib import Path
 from requorum.base.errors import RequorumError
 from requorum.base.shell.shellwords import Line, line
 from requorum.deployments import kinds
+from requorum.hosts import batching
 from requorum.hosts.system import files, ownership
 from requorum.plans.model import Plan, PlanMember, dir_pairs
 from requorum.runs.steps.restore.stage import chown_and_sync, restored_db
@@ -35,11 +36,12 @@ def do(context: Context, member: PlanMember) -> Installed:
     """Rename the restored files into place. Files that an interrupted attempt already moved are left there."""
     require_fenced(context, member)
     host, data_dir = context.host(member), Path(member.place.data_dir)
-    if host.call(files.check_exists, restored_db(context, member)):
-        chown_and_sync(context, member)  # the data dir's owner may have changed since staging
-    move_in(context, member, "new")
-    if not host.call(files.check_exists, data_dir / "member" / "snap" / "db"):
-        raise RequorumError(f"{member.name}: the restored db is missing from {data_dir}")
+    with batching.deferring(host):
+        if host.call(files.check_exists, restored_db(context, member)):
+            chown_and_sync(context, member)  # the data dir's owner may have changed since staging
+        move_in(context, member, "new")
+        if not host.call(files.check_exists, data_dir / "member" / "snap" / "db"):
+            raise RequorumError(f"{member.name}: the restored db is missing from {data_dir}")
     if kinds.denied_paths(host, member.deployment, member.config):  # root may have made the data dir
         host.call(ownership.give_to_user, data_dir, Path(member.place.wal_dir), member.deployment.user)
     return Installed(data_dir=str(data_dir))

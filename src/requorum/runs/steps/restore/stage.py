@@ -19,8 +19,9 @@ from requorum.base.messages.suggestion import suggest
 from requorum.base.shell.shellwords import Line, comment, quote
 from requorum.etcd import new_cluster
 from requorum.etcd.faults import EtcdFileError
+from requorum.hosts import batching
 from requorum.hosts.connection import Connection
-from requorum.hosts.parallel import in_background
+from requorum.hosts.parallel import in_background, parallel_map
 from requorum.hosts.system import files, mounts
 from requorum.plans.model import Plan, PlanMember, dir_pairs, snap_work_dir_of, stages_early, stored_trees, work_dir_of
 from requorum.runs.state import lock
@@ -85,11 +86,13 @@ def do(context: Context, member: PlanMember) -> Restored:
         _write_files(context, member, meta_pages)
         result = _test(context, member, meta_pages)
     else:
-        _clear(context, member)
-        require_space(context, member, build_snapshot.built_snapshot(context).size)
+        with batching.deferring(host):
+            _clear(context, member)
+            require_space(context, member, build_snapshot.built_snapshot(context).size)
         _write_files(context, member, None)
-    chown_and_sync(context, member)
-    names = host.call(files.list_dir, restored_db(context, member).parent)
+    with batching.deferring(host):
+        chown_and_sync(context, member)
+        names = host.call(files.list_dir, restored_db(context, member).parent)
     return replace(result, snap=next((name for name in names if name.endswith(".snap")), ""))
 
 
@@ -115,11 +118,12 @@ def _take_snapshot(context: Context, member: PlanMember) -> bytes:
         if host.call(files.check_exists, db) and host.call(files.check_exists, work / META_PAGES):
             return host.call(files.read_file, work / META_PAGES)
         build_snapshot.do(context, member)  # someone has deleted the only copy
-    _clear(context, member)
-    for path in (incoming := incoming_db(context, member), files.partial_path(incoming)):  # from a lost build host
-        host.call(files.remove_created, path)
-    require_space(context, member, 0 if _in_place(context, member) else size)
-    with _restoring(member):
+    with batching.deferring(host):
+        _clear(context, member)
+        for path in (incoming := incoming_db(context, member), files.partial_path(incoming)):  # from a lost build host
+            host.call(files.remove_created, path)
+        require_space(context, member, 0 if _in_place(context, member) else size)
+    with _restoring(member), batching.deferring(host):
         meta_pages = host.call(restore.read_meta_pages, snapshot)
         host.call(files.make_dir, db.parent)
         if _in_place(context, member):
@@ -147,7 +151,7 @@ def _write_files(context: Context, member: PlanMember, meta_pages: bytes | None)
     host, plan = context.host(member), context.plan
     cluster = cluster_of(plan)
     wal_dir, snap_dir = (Path(pair.kept) for pair in dir_pairs(member, plan.run, "new"))
-    with _restoring(member):
+    with _restoring(member), batching.deferring(host):
         if meta_pages is not None:
             host.call(restore.edit_db, snap_dir / "db", meta_pages, cluster, bump=plan.bump)
             host.call(files.remove_created, wal_dir)
@@ -185,17 +189,22 @@ def _test(context: Context, member: PlanMember, meta_pages: bytes) -> Restored:
 def _send_ahead(context: Context, builder: PlanMember) -> str:
     """Try to copy the restored db to the other members' work directories, and return its SHA-256."""
     db = restored_db(context, builder)
-    sha256 = context.host(builder).call(files.compute_sha256, db)
     others = [member for member in context.plan.started if member.name != builder.name]
     context.sent_ahead.clear()
-    # Another host's failure must not be blamed on this one. The next step continues the transfer, and reports it.
-    with contextlib.suppress(RequorumError, OSError):
-        for member in others:
-            host, incoming = context.host(member), incoming_db(context, member)
-            lock.check(host, member, context.plan.run)
+
+    def prepare(member: PlanMember) -> None:
+        host, incoming = context.host(member), incoming_db(context, member)
+        lock.check(host, member, context.plan.run)
+        with batching.deferring(host):
             host.call(files.make_dir, incoming.parent)
             host.call(files.remove_created, incoming)
             require_space(context, member, build_snapshot.built_snapshot(context).size)
+
+    with in_background(lambda: parallel_map(prepare, others)) as prepared:
+        sha256 = context.host(builder).call(files.compute_sha256, db)
+    # Another host's failure must not be blamed on this one. The next step continues the transfer, and reports it.
+    with contextlib.suppress(RequorumError, OSError):
+        prepared.result()
         context.check_interrupt()
         targets = [(member, str(incoming_db(context, member))) for member in others]
         context.sent_ahead[sha256] = sending.send(context, builder, str(db), targets, sha256)
@@ -259,9 +268,8 @@ def require_space(context: Context, member: PlanMember, db_bytes: int) -> None:
     if stages_early(context.plan):  # etcd is still writing to this disk
         needed += START_BYTES
     host, incoming = context.host(member), incoming_db(context, member)
-    free = host.call(files.measure_free_space, directory)
     # The db may be arriving already, and must not be counted twice.
-    received = max(host.call(files.read_size_or_zero, path) for path in (files.partial_path(incoming), incoming))
+    free, received = host.call(files.measure_room, directory, [files.partial_path(incoming), incoming])
     needed -= min(received, db_bytes)
     if free < needed:
         raise RequorumError(
@@ -304,13 +312,14 @@ def _compare_with_snapshot(context: Context, member: PlanMember, meta_pages: byt
 def chown_and_sync(context: Context, member: PlanMember) -> None:
     """Give the restored files the same owner as the old ones, and sync them to disk."""
     host = context.host(member)
-    for tree, directory in stored_trees(member, context.plan.run, "new"):
-        reference = next(
-            (path for path in (directory, member.place.data_dir) if host.call(files.check_exists, Path(path))), ""
-        )
-        if reference:
-            host.call(mounts.copy_ownership, Path(tree), Path(reference))
-        host.call(mounts.sync_tree, Path(tree))
+    with batching.deferring(host):
+        for tree, directory in stored_trees(member, context.plan.run, "new"):
+            reference = next(
+                (path for path in (directory, member.place.data_dir) if host.call(files.check_exists, Path(path))), ""
+            )
+            if reference:
+                host.call(mounts.copy_ownership, Path(tree), Path(reference))
+            host.call(mounts.sync_tree, Path(tree))
 
 
 STEP = StepType(
