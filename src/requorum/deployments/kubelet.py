@@ -8,6 +8,7 @@ import os
 import re
 from collections.abc import Mapping
 from dataclasses import dataclass
+from functools import partial
 from pathlib import Path
 from typing import Any
 
@@ -16,6 +17,7 @@ from requorum.deployments import envfile, hostfile, parked_manifests, settings
 from requorum.deployments.goyaml import document, kubeobject
 from requorum.deployments.run_names import is_power_run
 from requorum.deployments.systemd import exec_line, unitfile
+from requorum.hosts import batching
 from requorum.hosts.connection import Connection
 from requorum.hosts.system import commands, cri, files, image_pins, systemd
 from requorum.hosts.system.systemd import Unit
@@ -34,6 +36,7 @@ MANIFEST_DIR = "/etc/kubernetes/manifests"
 SOCKETS = ("/run/containerd/containerd.sock", "/var/run/crio/crio.sock")
 ROOT = "/var/lib/kubelet"
 CONFIG = f"{ROOT}/config.yaml"
+_HOST_NAME = Path("/proc/sys/kernel/hostname")
 DF_SECONDS = 10.0
 
 
@@ -186,6 +189,8 @@ class Kubelet:
 
 def read(host: Connection) -> Kubelet:
     """Return the settings that kubelet would start with, using kubeadm's defaults for any that are not set."""
+    usual = [partial(files.check_exists, Path(path)) for path in (CONFIG, *SOCKETS)]
+    batching.read_ahead(host, partial(systemd.show_units, [UNIT]), partial(files.read_file, _HOST_NAME), *usual)
     (unit,) = host.call(systemd.show_units, [UNIT])
     return from_unit(host, unit)
 
@@ -339,7 +344,7 @@ def _foreign_fences(host: Connection, unit: Unit, manifest: Path, fenced_by: str
 
 
 def _hostname(host: Connection) -> str:
-    return host.call(files.read_file, Path("/proc/sys/kernel/hostname")).decode(errors="replace").strip()
+    return host.call(files.read_file, _HOST_NAME).decode(errors="replace").strip()
 
 
 def read_command(host: Connection, unit: Unit) -> tuple[list[str], dict[str, str]]:

@@ -9,10 +9,12 @@ different clusters. Each run holds its own hard link, and the manifest is restor
 """
 
 import contextlib
+from functools import partial
 from pathlib import Path
 
 from requorum.base.errors import RequorumError
 from requorum.deployments import hostfile
+from requorum.hosts import batching
 from requorum.hosts.connection import Connection
 from requorum.hosts.system import files
 
@@ -38,6 +40,7 @@ def original_path(manifest: Path, run: str) -> Path:
 
 def list_names(host: Connection, directory: Path) -> list[str]:
     """Return the file names of all manifests that belong in a directory, including fenced ones."""
+    batching.read_ahead(host, partial(files.list_dir, directory), partial(files.list_dir, parking_dir(directory)))
     listed = [name for name in host.call(files.list_dir, directory) if not name.startswith(".")]
     parked = [name for name in host.call(files.list_dir, parking_dir(directory)) if not name.startswith(".")]
     return sorted({*listed, *(name.rpartition(_FENCED)[0] for name in parked if _FENCED in name)})

@@ -2,12 +2,14 @@
 
 import contextlib
 from dataclasses import dataclass, replace
+from functools import partial
 from pathlib import Path
 
 from requorum.base.errors import RequorumError
 from requorum.deployments import configfile, hostfile, kinds, units
 from requorum.deployments.systemd.values import SystemdDeployment
 from requorum.deployments.values import Deployment
+from requorum.hosts import batching
 from requorum.hosts.connection import Connection
 from requorum.hosts.system import files, systemd
 
@@ -78,7 +80,9 @@ class Rewritten:
 def find_rewritten(host: Connection, deployment: Deployment, run: str) -> list[Rewritten]:
     """Return the files whose originals ``run`` keeps, except for those that were deleted or replaced by a fence."""
     found = []
-    for path, original in original_paths(host, deployment, run).items():
+    originals = original_paths(host, deployment, run)
+    batching.read_ahead(host, *(partial(files.check_exists, original) for original in originals.values()))
+    for path, original in originals.items():
         if host.call(files.check_exists, original):
             with contextlib.suppress(FileNotFoundError):
                 found.append(Rewritten(path=path, original=original, content=read_file(host, deployment, path)))
@@ -88,6 +92,7 @@ def find_rewritten(host: Connection, deployment: Deployment, run: str) -> list[R
 @kinds.driver_may_override
 def original_paths(host: Connection, deployment: Deployment, run: str) -> dict[Path, Path]:
     """Return, for each file that ``run`` may rewrite, where it would keep the original."""
+    batching.read_ahead(host, *(partial(files.resolve, Path(name)) for name in files_of(deployment)))
     paths = (host.call(files.resolve, Path(name)) for name in files_of(deployment))
     return {path: files.aside_path(path, run) for path in paths}
 

@@ -5,11 +5,13 @@ import os
 import re
 from collections.abc import Iterable, Mapping, Sequence
 from dataclasses import dataclass, field, replace
+from functools import partial
 from pathlib import Path
 from typing import Any
 
 from requorum.deployments.container import restarts
 from requorum.deployments.container.restarts import EngineError as EngineError
+from requorum.hosts import batching
 from requorum.hosts.connection import Connection
 from requorum.hosts.etcd_programs import binaries
 from requorum.hosts.system import commands, container_endings, container_state, ending_logs, files, net, systemd
@@ -80,6 +82,7 @@ def run(host: Connection, engine: str, *args: str, seconds: float = restarts.QUE
 
 def installed(host: Connection) -> list[str]:
     """Return the clients of the host's engines. A Docker client without a daemon has no containers, and is omitted."""
+    batching.read_ahead(host, *(partial(commands.find_executable, name, _DIRECTORIES) for name in ENGINES))
     paths = {name: host.call(commands.find_executable, name, _DIRECTORIES) for name in ENGINES}
     if paths["docker"] and not (
         host.call(commands.find_executable, "dockerd", _DIRECTORIES)

@@ -20,7 +20,7 @@ from requorum.deployments.controlplane.values import Service
 from requorum.deployments.staticpod.values import ControlPod
 from requorum.hosts import machine
 from requorum.hosts.connection import Connection
-from requorum.hosts.parallel import call_with_timeout, parallel_map
+from requorum.hosts.parallel import call_with_timeout, in_background, parallel_map
 from requorum.hosts.system import processes, systemd
 
 Component = Service | ControlPod
@@ -36,11 +36,12 @@ has no local state to lose. The controller manager and the scheduler exit immedi
 
 def find(host: Connection) -> tuple[Component, ...]:
     """Return a host's components in the order in which they are stopped, including those that are down or fenced."""
-    services = units.find(host)
-    # Podman's `docker` shim lists the same containers again, so the first engine wins.
-    services += {it.unit: it for it in reversed([*containers.find(host, services)])}.values()
+    with in_background(lambda: [*pods.find(host, kubelet.read(host))]) as static_pods:
+        services = units.find(host)
+        # Podman's `docker` shim lists the same containers again, so the first engine wins.
+        services += {it.unit: it for it in reversed([*containers.find(host, services)])}.values()
     services.sort(key=lambda service: (programs.PROGRAMS.index(service.program), service.unit))
-    return (*pods.find(host, kubelet.read(host)), *services)
+    return (*static_pods.result(), *services)
 
 
 def services_in(components: Sequence[Component]) -> tuple[Service, ...]:

@@ -20,7 +20,6 @@ from requorum.base.shell.expansion import UNKNOWN
 from requorum.deployments import envfile, hostfile, settings
 from requorum.deployments.systemd import finding, unitfile
 from requorum.deployments.systemd.values import SystemdDeployment
-from requorum.deployments.wrappers import programs
 from requorum.hosts.connection import Connection
 from requorum.hosts.system import files
 
@@ -146,8 +145,7 @@ class Draft:
             names = finding.list_units(self._view)
             if any(name.startswith(f"{template}@") and name != self._deployment.unit for name in names):
                 return False
-        script = '[ -f "$1" ] && [ -w "$1" ] && [ -w "${1%/*}/" ] && echo yes'
-        return bool(programs.output_of(self._view, "sh", "-c", script, "sh", str(real)))
+        return self._view.call(files.is_replaceable, real)
 
 
 def is_same(old: str | None, new: str) -> bool:

@@ -19,8 +19,8 @@ from collections.abc import Sequence
 from pathlib import Path
 
 from requorum.etcd.faults import open_regular
-from requorum.hosts.system import capabilities
-from requorum.hosts.timeouts import composite, primitive, repeatable, time_limit
+from requorum.hosts.system import capabilities, commands
+from requorum.hosts.timeouts import composite, is_forwarding, primitive, repeatable, time_limit
 
 _FICLONE = 0x40049409
 _BLOCK = 4 << 20
@@ -176,6 +176,19 @@ def write_unless_exists(path: Path, data: bytes) -> None:
 def measure_room(directory: Path, paths: Sequence[Path]) -> tuple[int, int]:
     """Return the free bytes in a directory, and the size of the largest of ``paths``."""
     return measure_free_space(directory), max(map(read_size_or_zero, paths))
+
+
+@repeatable
+@composite
+def is_replaceable(path: Path) -> bool:
+    """Return whether ``path`` is a regular file, and both it and its directory can be written."""
+    if not is_forwarding():
+        return os.path.isfile(path) and os.access(path, os.W_OK) and os.access(path.parent, os.W_OK)
+    try:
+        commands.run(["sh", "-c", '[ -f "$1" ] && [ -w "$1" ] && [ -w "${1%/*}/" ]', "sh", path], seconds=30.0)
+    except commands.ProgramError:
+        return False
+    return True
 
 
 def _write(path: Path, data: bytes, mode: int) -> None:

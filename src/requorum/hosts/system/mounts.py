@@ -4,15 +4,26 @@ from __future__ import annotations
 
 import contextlib
 import os
+from collections.abc import Sequence
 from pathlib import Path
 
-from requorum.hosts.system.files import copy_owner, fsync_dir, xattr_names
+from requorum.hosts.system.files import check_exists, copy_owner, fsync_dir, xattr_names
 from requorum.hosts.system.mount_table import unescape
-from requorum.hosts.timeouts import time_limit
+from requorum.hosts.timeouts import composite, primitive, time_limit
 
 _LABEL = "security.selinux"
 
 
+@composite
+def own_like_first(path: Path, references: Sequence[Path]) -> None:
+    """Give a directory tree the ownership of the first of ``references`` that exists, if any does."""
+    for reference in references:
+        if check_exists(reference):
+            copy_ownership(path, reference)
+            return
+
+
+@primitive
 def copy_ownership(path: Path, reference: Path) -> None:
     """Apply the owner and any SELinux label of ``reference`` to a directory tree. File modes are not changed."""
     info = reference.stat()

@@ -20,7 +20,7 @@ from requorum.base.runtime.polling import attempts
 from requorum.base.shell import shellwords
 from requorum.deployments.config import MemberConfig
 from requorum.etcd import output
-from requorum.hosts.parallel import parallel_map
+from requorum.hosts.parallel import in_background, parallel_map
 from requorum.hosts.system import commands, net
 from requorum.hosts.timeouts import timeout_for_size
 from requorum.runs.verify import alarms, peer_urls, same_cluster
@@ -144,7 +144,8 @@ def compare(
         raise RequorumError(f"{lowest.member} is at revision {revision}, expected at least {min_revision}")
     # learners do not serve hashkv
     voting = [member for member, row in zip(members, rows, strict=True) if not row.learner]
-    digest, compacted = _common_hash(voting, revision, max(row.db_size for row in rows), try_latest=try_latest)
+    with in_background(lambda: peer_urls.unreachable_warnings(members)) as unreachable:
+        digest, compacted = _common_hash(voting, revision, max(row.db_size for row in rows), try_latest=try_latest)
     active_alarms = alarms.parse(etcdctl_json(voting[0], ["alarm", "list"]))
     names = {peer.id: peer.name for listed in member_lists for peer in listed or ()}
     etcdctl = shellwords.join(["etcdctl", *voting[0].flags])
@@ -165,7 +166,7 @@ def compare(
             *lag_warnings,
             *same_cluster.not_serving_warning(statuses, member_lists, joining_later),
             *same_cluster.peer_url_warnings(members, statuses, member_lists),
-            *peer_urls.unreachable_warnings(members),
+            *unreachable.result(),
         ),
     )
 

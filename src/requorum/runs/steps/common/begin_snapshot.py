@@ -86,9 +86,8 @@ def finish_saving(context: Context, result: Callable[[], None]) -> str:
 
 def _has_data(context: Context, path: Path) -> bool:
     host = context.host(context.plan.speaker)
-    return host.call(files.read_size_or_zero, path.with_name(f"{path.name}.part")) > 0 or host.call(
-        files.check_exists, path
-    )
+    _, size = host.call(files.measure_room, path.parent, [path.with_name(f"{path.name}.part"), path])
+    return size > 0
 
 
 def snapshot_path(context: Context) -> Path:

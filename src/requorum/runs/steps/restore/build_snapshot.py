@@ -112,9 +112,10 @@ def do(context: Context, member: PlanMember) -> BuiltSource:
     require_same_snapshot(context)
     connection = mirrors.source_reader(context)
     on_other_host = connection.name != host.name and not (connection.local and host.local)
-    size = connection.call(files.read_size, source.db) if source.db else 0
+    with in_background(lambda: host.call(files.measure_free_space, work)) as measured:
+        size = connection.call(files.read_size, source.db) if source.db else 0
     needed = min_free_space(size, builds=True) + on_other_host * size
-    free = host.call(files.measure_free_space, work)
+    free = measured.result()
     if free < needed:
         raise RequorumError(
             f"{member.name}: not enough disk space for the temporary etcd: {needed} bytes needed, {free} free in "

@@ -314,11 +314,7 @@ def chown_and_sync(context: Context, member: PlanMember) -> None:
     host = context.host(member)
     with batching.deferring(host):
         for tree, directory in stored_trees(member, context.plan.run, "new"):
-            reference = next(
-                (path for path in (directory, member.place.data_dir) if host.call(files.check_exists, Path(path))), ""
-            )
-            if reference:
-                host.call(mounts.copy_ownership, Path(tree), Path(reference))
+            host.call(mounts.own_like_first, Path(tree), [Path(directory), Path(member.place.data_dir)])
             host.call(mounts.sync_tree, Path(tree))
 
 
