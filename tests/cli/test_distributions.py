@@ -15,7 +15,7 @@ from pathlib import Path
 
 import pytest
 
-from requorum.deployments.distributions.values import DEFAULT_ROOTS
+from requorum.deployments.distributions.model import DEFAULT_ROOTS
 from requorum.features.rehearsal import wreck
 from requorum.features.rehearsal.gateway import RequestFailed, b64
 

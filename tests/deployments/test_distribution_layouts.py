@@ -6,7 +6,7 @@ from pathlib import Path
 import pytest
 
 from requorum.deployments.distributions import detect, k0s
-from requorum.deployments.distributions.values import Inputs, Installation
+from requorum.deployments.distributions.model import Inputs, Installation
 from requorum.hosts.connection import LocalConnection
 from requorum.hosts.shell.connection import Shell
 from tests.hosts.test_hosts import open_local_session

@@ -17,7 +17,7 @@ OTHER_KINDS = re.compile(
     r"|deployments\.(process|existing|workload)\.(?!values)"
     r"|deployments\.(container|staticpod)\.(driver|manual_commands|discovery|options)"
     r"|deployments\.helper_surroundings"
-    r"|deployments\.distributions\.(?!values|detect))"
+    r"|deployments\.distributions\.(?!model|detect))"
 )
 """Every host is still checked for a distribution, for kubelet, and for a control plane in containers."""
 SCRIPT = """

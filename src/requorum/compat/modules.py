@@ -18,6 +18,7 @@ MOVED = {
     "datafiles.stores": "features.backups.reading.stores",
     "decoding": "base.serialization.decoding",
     "distributions": "deployments.distributions",
+    "distributions.values": "deployments.distributions.model",
     "error_codes": "base.messages.error_codes",
     "etcd.binaries": "hosts.etcd_programs.binaries",
     "etcd.client": "hosts.etcd_programs.client",

@@ -3,7 +3,7 @@
 from dataclasses import dataclass
 
 from requorum.base.messages.reasons import HasWarnings, Reason
-from requorum.deployments.distributions.values import RestoreStep
+from requorum.deployments.distributions.model import RestoreStep
 from requorum.reports.survey import SurveyAndVerdict
 from requorum.runs.workbench.audit import Audit
 from requorum.runs.workbench.build import BuiltSnapshot

@@ -9,7 +9,7 @@ import click
 
 from requorum.base import errors
 from requorum.cli import options
-from requorum.deployments.distributions.values import TITLES
+from requorum.deployments.distributions.model import TITLES
 
 if TYPE_CHECKING:
     from requorum.operations.hosts import HostSelection

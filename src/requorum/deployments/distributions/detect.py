@@ -9,7 +9,7 @@ from pathlib import Path
 
 from requorum.base.errors import UsageError
 from requorum.base.shell import shell_scripts
-from requorum.deployments.distributions.values import DEFAULT_ROOTS, Installation
+from requorum.deployments.distributions.model import DEFAULT_ROOTS, Installation
 from requorum.etcd import datadir
 from requorum.hosts.connection import Connection, LocalConnection
 from requorum.hosts.system import commands, files

@@ -14,7 +14,7 @@ from typing import IO
 
 from requorum.base.errors import RequorumError
 from requorum.base.shell.shellwords import Line, line, quote
-from requorum.deployments.distributions.values import (
+from requorum.deployments.distributions.model import (
     Inputs,
     Output,
     RestoreStep,

@@ -9,7 +9,7 @@ import time
 from pathlib import Path
 
 from requorum.base.shell.shellwords import Line, line, quote
-from requorum.deployments.distributions.values import Inputs, Output, RestoreStep, require_intact, set_aside
+from requorum.deployments.distributions.model import Inputs, Output, RestoreStep, require_intact, set_aside
 from requorum.hosts.system import files
 
 

@@ -4,7 +4,7 @@ Sources: docs/cli/etcd-snapshot.md in k3s-io/docs, and docs/datastore/backup_res
 """
 
 from requorum.base.shell.shellwords import Line, chain, line, quote
-from requorum.deployments.distributions.values import Output, RestoreStep, require, require_intact, set_aside
+from requorum.deployments.distributions.model import Output, RestoreStep, require, require_intact, set_aside
 
 
 def steps(program: str, unit: str, output: Output) -> tuple[RestoreStep, ...]:

@@ -6,7 +6,7 @@ from functools import partial
 from pathlib import Path
 
 from requorum.deployments.distributions import k0s, openshift, rancher, talos
-from requorum.deployments.distributions.values import Inputs, Output, RestoreStep
+from requorum.deployments.distributions.model import Inputs, Output, RestoreStep
 
 
 @dataclass(frozen=True, slots=True)

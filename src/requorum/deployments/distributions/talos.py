@@ -1,7 +1,7 @@
 """Restore Talos, which takes a plain snapshot through its API. Source: Talos's "Disaster Recovery" guide."""
 
 from requorum.base.shell.shellwords import Line, quote
-from requorum.deployments.distributions.values import NOW, Output, RestoreStep, require_intact
+from requorum.deployments.distributions.model import NOW, Output, RestoreStep, require_intact
 
 _TALOSCTL = 'talosctl -n "${TALOS_NODE:?}"'
 _HAS_OWN_PARTITION = f"{_TALOSCTL} get volumestatus ETCD -o yaml 2>/dev/null | grep -Eq '^ *type: partition$'"

@@ -7,8 +7,8 @@ from pathlib import Path
 
 from requorum.base.errors import Refused, UsageError
 from requorum.deployments.distributions import detect
+from requorum.deployments.distributions.model import DEFAULT_ROOTS, TITLES, Inputs, Output
 from requorum.deployments.distributions.restores import RESTORES
-from requorum.deployments.distributions.values import DEFAULT_ROOTS, TITLES, Inputs, Output
 from requorum.etcd.versions import minor_of
 from requorum.hosts.etcd_programs.binaries import Binaries
 from requorum.hosts.system import files

@@ -6,7 +6,7 @@ from pathlib import Path
 
 from requorum.base.errors import RequorumError
 from requorum.deployments.distributions import detect
-from requorum.deployments.distributions.values import DEFAULT_ROOTS, TITLES, Installation
+from requorum.deployments.distributions.model import DEFAULT_ROOTS, TITLES, Installation
 from requorum.deployments.values import AnySpec
 from requorum.hosts.connection import Connection, Connections
 from requorum.hosts.parallel import parallel_map

@@ -8,7 +8,7 @@ from collections.abc import Sequence
 from requorum.base.errors import Refused
 from requorum.base.messages.long_lists import abridged
 from requorum.base.shell.shellwords import quote
-from requorum.deployments.distributions.values import TITLES
+from requorum.deployments.distributions.model import TITLES
 from requorum.survey.evidence.model import DbEvidence, MemberEvidence, Survey
 from requorum.verdict import model
 from requorum.verdict.checks import leftovers, settings, versions
