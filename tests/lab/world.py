@@ -304,12 +304,15 @@ class World:
         argv = [sys.executable, "-m", "requorum", *args, "-i", str(self.inventory)]
         return run_scripted(network.enter(self.lab.name, argv), self.env, script)
 
-    def start(self, *args: object, inventory: bool = True, stdin: str = "") -> Child:
-        """Start requorum non-interactively on the operator's machine, with ``stdin`` as its input."""
+    def start(self, *args: object, inventory: bool = True, stdin: str = "", through: Sequence[object] = ()) -> Child:
+        """Start requorum non-interactively on the operator's machine, with ``stdin`` as its input.
+
+        ``through`` is a Python script that runs requorum, with its own arguments.
+        """
         self.state.mkdir(exist_ok=True)
         number = len(self.children)
         out, err = self.folder / f"requorum-{number}.out", self.folder / f"requorum-{number}.err"
-        argv = [sys.executable, "-m", "requorum.cli.main", *(str(word) for word in args)]
+        argv = [sys.executable, *map(str, through or ("-m", "requorum.cli.main")), *(str(word) for word in args)]
         argv += ["-i", str(self.inventory)] if inventory else []
         known = len(journal_lines(self.state))
         with out.open("wb") as stdout, err.open("wb") as errors:

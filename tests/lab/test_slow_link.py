@@ -1,0 +1,44 @@
+"""A recovery makes few round trips, and survives a link that drops in the middle of any request."""
+
+import json
+from pathlib import Path
+
+import pytest
+
+from lab.benchmarks.bench import COUNTING
+
+from .world import break_all_members
+
+pytestmark = [pytest.mark.etcd, pytest.mark.timeout(1200)]
+MAX_ROUND_TRIPS = 175
+"""The count varies by a few with the damage that the power cut leaves."""
+POLLS = ("net.probe_health", "files.measure_room", "systemd.show_units", "client.ctl_json")
+"""These are repeated while a program starts, so a row of them counts once."""
+
+
+def test_round_trips_of_a_rebuild(world):
+    break_all_members(world)
+    counts = world.folder / "counts.json"
+    child = world.start("recover", *world.yes, "-o", "json", through=("-P", COUNTING, counts))
+    world.assert_recovered(world.end(child).answer)
+    path = json.loads(counts.read_text())["longest_path"]
+    counted = [call for call, before in zip(path, ["", *path], strict=False) if call != before or call not in POLLS]
+    assert 50 < len(counted) <= MAX_ROUND_TRIPS, counted
+
+
+@pytest.mark.slow
+def test_the_link_is_cut_in_each_request_with_several_actions(world):
+    break_all_members(world)
+    before, cuts, yes = world.fingerprints(), world.folder / "cuts", world.yes
+    cuts.touch()
+    through, words = ("-P", Path(__file__).with_name("cutting.py"), cuts), ["recover"]
+    for _ in range(20):
+        child = world.start(*words, *yes, "-o", "json", through=through)
+        ended = world.end(child, codes=(0, 7))
+        if child.process.returncode == 0:
+            break
+        words = ["resume", world.run_name()]
+    report = ended.answer
+    world.assert_recovered(report)
+    assert {name: world.set_aside_data(report["run"], name) for name in before} == before
+    assert len(cuts.read_text().splitlines()) >= 15
