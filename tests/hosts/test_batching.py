@@ -2,8 +2,10 @@
 
 import contextlib
 import json
+import subprocess
 import sys
 from functools import partial
+from pathlib import Path
 
 import pytest
 
@@ -118,3 +120,21 @@ def test_a_journal_line_is_written_once_in_order_and_only_under_the_lock(host, t
     assert not copies.append_if_held(host, journal, b"no lock\n", lock, {"pid": 1})
     copies.wait()
     assert journal.read_bytes().split() == [b"<%d>" % number for number in range(40)]
+
+
+def test_the_files_of_a_process_are_never_reused_or_read_unasked(host, tmp_path):
+    for _ in range(2):
+        with batching.remembering(host, read_only=True):
+            assert host.call(files.check_exists, tmp_path)
+            with subprocess.Popen(["cat"], stdin=subprocess.PIPE) as child:
+                assert host.call(files.check_exists, Path(f"/proc/{child.pid}"))
+            assert not host.call(files.check_exists, Path(f"/proc/{child.pid}"))
+
+
+def test_a_step_reads_no_data_disk_unasked(host, tmp_path, caplog):
+    with batching.remembering(host, read_only=True):
+        for path in (tmp_path, Path("/etc/passwd")):
+            assert host.call(files.check_exists, path)
+    with caplog.at_level("DEBUG", "requorum.calls"), batching.remembering(host):
+        host.call(files.check_exists, Path("/etc/group"))
+    assert ("/etc/passwd" in caplog.text, str(tmp_path) in caplog.text) == (True, False)

@@ -23,13 +23,23 @@ def call(host: str, function: Callable[..., object], args: Sequence[object]) -> 
         yield
 
 
+@contextlib.contextmanager
+def together(host: str, calls: Sequence[tuple[Callable[..., object], Sequence[object]]]) -> Iterator[None]:
+    """Log the calls that one request sends, and show the first as the host's current activity during the block."""
+    if len(calls) > 1 and _LOG.isEnabledFor(logging.DEBUG):
+        listed = "; ".join(shlex.join(_loggable_args(*it)) for it in calls)
+        _LOG.debug("in one request: %s", listed, extra={"host": host})
+    with activity.waiting(host, lambda: _describe_call(*calls[0])):
+        yield
+
+
 def _loggable_args(function: Callable[..., object], args: Sequence[object]) -> list[str]:
     flat = [item for arg in args for item in (arg if isinstance(arg, list | tuple) else [arg])]
     words = [str(item) for item in flat if isinstance(item, str | Path)]
     name = f"{function.__module__.rpartition('.')[2]}.{function.__name__}"
     if name.startswith("client.ctl"):
         return ["etcdctl", *words]
-    return words if function in (commands.run, commands.query) else [name, *filter(_LOGGABLE.fullmatch, words)]
+    return words if function is commands.run else [name, *filter(_LOGGABLE.fullmatch, words)]
 
 
 def _describe_call(function: Callable[..., object], args: Sequence[object]) -> str:

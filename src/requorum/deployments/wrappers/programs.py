@@ -26,7 +26,7 @@ _SECONDS = 30.0
 def output_of(host: Connection, *argv: str) -> str:
     """Return the output of a standard read-only program, or an empty string if it fails."""
     try:
-        return host.call(commands.query, list(argv), seconds=_SECONDS)
+        return host.call(commands.run, list(argv), seconds=_SECONDS).out
     except commands.ProgramError:
         return ""
 

@@ -1,6 +1,7 @@
 """Send the calls to one agent in as few requests as the caller's blocks allow. ``hosts/batching.py`` has the rules."""
 
 import contextlib
+import re
 import threading
 import time
 from collections.abc import Callable, Iterator, Sequence
@@ -10,6 +11,7 @@ from types import NoneType
 from typing import Any
 
 from requorum.base.errors import RequorumError
+from requorum.hosts import trace
 from requorum.hosts.rpc import sequence, validation
 from requorum.hosts.rpc.client import Channel
 from requorum.hosts.timeouts import call_timeout, is_repeatable
@@ -19,6 +21,9 @@ MAX_AGE_SECONDS = 5.0
 MAX_FILES = 100
 MAX_FILE_CHARACTERS = 32768
 """The limits on the files that are read again unasked. They cover a member's settings and certificates."""
+_OF_A_PROCESS = re.compile(r"/proc/(?!sys/)")
+_SYSTEM_DIRECTORIES = ("/etc/", "/usr/", "/lib/")
+"""A step reads only these unasked. It must get etcd stopped even if the data disk or another mount hangs."""
 
 Response = dict[str, Any]
 
@@ -37,9 +42,19 @@ class Call:
         return self.function, repr((self.args, self.kwargs))
 
     @property
+    def path(self) -> str:
+        """The first argument, if that is a path."""
+        return str(self.args[0]) if self.args and isinstance(self.args[0], PurePath | str) else ""
+
+    @property
+    def is_repeatable(self) -> bool:
+        """Whether the result may be reused. A process's files are read twice to see whether it has exited."""
+        return is_repeatable(self.function) and not _OF_A_PROCESS.match(self.path)
+
+    @property
     def reads_a_file(self) -> bool:
-        """Whether the call is repeatable, and its first argument is a path."""
-        return is_repeatable(self.function) and bool(self.args) and isinstance(self.args[0], PurePath | str)
+        """Whether the call is a repeatable read of a path."""
+        return self.is_repeatable and bool(self.path)
 
 
 class _DeferredError(BaseException):
@@ -104,12 +119,12 @@ class Batcher:
     def call(self, channel: Channel, call: Call) -> Any:
         """Return the result of a call, or raise its error."""
         deferred = self._deferred
-        if not deferred and (known := self._recall(channel, call, keep=is_repeatable(call.function))):
+        if not deferred and (known := self._recall(channel, call, keep=call.is_repeatable)):
             return channel.result_of(call.function, known)
         if deferred is not None and validation.return_type(call.function) is NoneType:
             deferred.append(call)
             return None
-        if self._blocks and is_repeatable(call.function):
+        if self._blocks and call.is_repeatable:
             calls = [call, *(self._other_files(channel, call) if call.reads_a_file else ())]
             return channel.result_of(call.function, self._send(channel, calls, remember=calls)[0])
         with self._changing():
@@ -146,6 +161,8 @@ class Batcher:
         """Return the earlier reads of files whose results are gone. Whoever needs one again usually needs the others."""
         with self._lock:
             others = [call for key, call in self._files.items() if key != asked.key]
+        if not all(self._blocks):
+            others = [call for call in others if call.path.startswith(_SYSTEM_DIRECTORIES)]
         return [call for call in others if self._deferred or self._recall(channel, call, keep=True) is None]
 
     def _send_deferred(self) -> None:
@@ -159,11 +176,10 @@ class Batcher:
             self._thread.deferred = []
             self.forget()
         changes, every = self._changes, [*deferred, *calls]
-        limits = [call_timeout(call.function, call.kwargs.get("seconds")) for call in every]
-        seconds = sum(limits[: len(deferred)]) + max(limits[len(deferred) :], default=0)
         encoded = [(f"{it.function.__module__}:{it.function.__qualname__}", it.args, it.kwargs) for it in every]
         try:
-            responses = channel.call(sequence.run_calls, (encoded, len(deferred)), {"seconds": seconds})
+            with trace.together(channel.name, [(call.function, call.args) for call in every]):
+                responses = channel.call(sequence.run_calls, (encoded, len(deferred)), {}, _limit_of(every))
             for call, response in zip(deferred, responses):
                 channel.result_of(call.function, response)
             if len(responses) != len(every):
@@ -173,6 +189,9 @@ class Batcher:
                 raise _DeferredError(err) from err
             raise
         answers: list[Response] = responses[len(deferred) :]
+        if deferred:  # another thread may have read a file before these calls changed it
+            self.forget()
+            changes += 1
         self._store(channel, changes, list(zip(remember, answers)))
         return answers
 
@@ -185,3 +204,11 @@ class Batcher:
                     self._files[call.key] = call
                 elif not is_small:
                     self._files.pop(call.key, None)
+
+
+def _limit_of(calls: Sequence[Call]) -> tuple[str, float]:
+    """Return the name and the time limit of a request. Reads of files are quick, so they share one limit."""
+    limits = [(call, call_timeout(call.function, call.kwargs.get("seconds"))) for call in calls]
+    of_files = max((seconds for call, seconds in limits if call.reads_a_file), default=0.0)
+    name = " or ".join(dict.fromkeys(call.function.__name__ for call in calls))
+    return name, of_files + sum(seconds for call, seconds in limits if not call.reads_a_file)

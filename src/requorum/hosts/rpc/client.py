@@ -41,14 +41,20 @@ class Channel:
         self._last_id = 0
         threading.Thread(target=self._read_responses, daemon=True).start()
 
-    def call(self, function: Callable[..., Any], args: tuple[Any, ...], kwargs: dict[str, Any]) -> Any:
+    def call(
+        self,
+        function: Callable[..., Any],
+        args: tuple[Any, ...],
+        kwargs: dict[str, Any],
+        limit: tuple[str, float] | None = None,
+    ) -> Any:
         """Run a function on the host and return its result. Raises the function's error, or ConnectionLost.
 
         A timeout closes the channel, but the function may still be running on the host. The next connection waits for
         the function to finish, so a retry never overlaps with the original call (see
-        :mod:`requorum.hosts.system.flock`).
+        :mod:`requorum.hosts.system.flock`). ``limit`` replaces the function's name and its time limit.
         """
-        seconds = call_timeout(function, kwargs.get("seconds"))
+        name, seconds = limit or (function.__name__, call_timeout(function, kwargs.get("seconds")))
         request_id, pending_call = self._send(function, args, kwargs)
         try:
             response = pending_call.result(timeout=seconds)
@@ -57,9 +63,7 @@ class Channel:
             self.session.process.kill()
             with self._lock:
                 self.alive = False
-            raise ConnectionLost(
-                f"{self.name}: {function.__name__} timed out after {seconds:.0f} s", hosts=(self.name,)
-            ) from None
+            raise ConnectionLost(f"{self.name}: {name} timed out after {seconds:.0f} s", hosts=(self.name,)) from None
         return self.result_of(function, response)
 
     def result_of(self, function: Callable[..., Any], response: dict[str, Any]) -> Any:

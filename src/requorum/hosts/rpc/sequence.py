@@ -2,12 +2,10 @@
 
 from __future__ import annotations
 
-import math
 from collections.abc import Sequence
 from typing import Any
 
 from requorum.hosts.rpc import codec
-from requorum.hosts.timeouts import time_limit
 
 
 def answer(name: str, args: Sequence[Any], kwargs: dict[str, Any]) -> dict[str, Any]:
@@ -18,12 +16,8 @@ def answer(name: str, args: Sequence[Any], kwargs: dict[str, Any]) -> dict[str, 
         return {"error": codec.encode_error(err)}
 
 
-@time_limit(math.inf)
-def run_calls(calls: Sequence[Any], dependent: int, *, seconds: float) -> list[dict[str, Any]]:
-    """Return the response to each call, in order. If one of the first ``dependent`` calls fails, no later one runs.
-
-    ``seconds`` is the caller's time limit.
-    """
+def run_calls(calls: Sequence[Any], dependent: int) -> list[dict[str, Any]]:
+    """Return the response to each call, in order. If one of the first ``dependent`` calls fails, no later one runs."""
     responses = []
     for name, args, kwargs in calls:
         responses.append(answer(name, args, kwargs))

@@ -17,7 +17,7 @@ from pathlib import Path
 
 from requorum.hosts import timeouts
 from requorum.hosts.system import capabilities
-from requorum.hosts.timeouts import composite, primitive, repeatable, time_limit
+from requorum.hosts.timeouts import primitive, time_limit
 
 _PRCTL = getattr(ctypes.CDLL(None), "prctl", None)
 """The C library's ``prctl`` function, or None on macOS and on a Python without ctypes."""
@@ -253,11 +253,3 @@ def find_executable(name: str, directories: Sequence[str | Path]) -> Path | None
         if path.is_file() and os.access(path, os.X_OK):
             return path
     return None
-
-
-@time_limit(7200.0)
-@repeatable
-@composite
-def query(argv: Sequence[str], *, seconds: float) -> str:
-    """Return the output of a program that changes nothing. Raises :class:`ProgramError`."""
-    return run(argv, seconds=seconds).out
