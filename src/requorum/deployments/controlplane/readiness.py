@@ -102,9 +102,10 @@ def wait(host: Connection, watched: Sequence[Component]) -> tuple[str, ...]:
     for _ in attempts(READY_SECONDS, POLL_SECONDS):
         pending = {}
         states = components.read_states(host, [it for it in watches if it not in failed])
+        now = time.monotonic()
         for component, state in states.items():
             watch = watches[component]
-            watch.add(state, time.monotonic())
+            watch.add(state, now)
             # The other components can exit for as long as the API server is starting.
             excused = any(other.program == API_SERVER for other in pending) and component.program != programs.KUBELET
             if watch.failure and not excused:
