@@ -41,11 +41,7 @@ def do(context: Context, member: PlanMember) -> Locked:
 
     The disk operations that the run needs are tested first, before anything is stopped.
     """
-    if not (context.checked_before_lock or context.plan.switches):  # the locks are taken in order, but not the checks
-        names = {step.member for step in context.steps() if step.kind == "lock"}
-        locked = [it for it in context.members if it.name in names]
-        results = parallel_map(partial(_find_obstacle, context), locked)
-        context.checked_before_lock.update(zip((it.name for it in locked), results, strict=True))
+    _check_all_at_once(context, member)
     if member.name not in context.checked_before_lock:
         _check(context, member)
     elif obstacle := context.checked_before_lock.pop(member.name):
@@ -70,6 +66,28 @@ def do(context: Context, member: PlanMember) -> Locked:
     if not context.plan.switches:
         host.call(append_only.reserve, work / "journal.jsonl", journal.RESERVED_BYTES)
     return Locked(work=str(work))
+
+
+def _check_all_at_once(context: Context, current: PlanMember) -> None:
+    """Before the first lock, check every member. The locks are taken in order, but the checks need not be.
+
+    A check reserves disk space for a moment, so it waits for its turn if another run may be working.
+    """
+    names = {step.member for step in context.steps() if step.kind == "lock"}
+    members = [member for member in context.members if member.name in names]
+    if current != members[0] or context.plan.switches or not context.fresh:
+        return
+    if any(parallel_map(partial(_may_be_locked, context), members)):
+        return
+    obstacles = parallel_map(partial(_find_obstacle, context), members)
+    context.checked_before_lock.update(zip((member.name for member in members), obstacles, strict=True))
+
+
+def _may_be_locked(context: Context, member: PlanMember) -> bool:
+    try:
+        return context.host(member).call(files.check_exists, lock.path_of(member))
+    except (RequorumError, OSError):
+        return True  # the member's own step reports the error
 
 
 def _find_obstacle(context: Context, member: PlanMember) -> Exception | None:
