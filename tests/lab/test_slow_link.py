@@ -10,7 +10,7 @@ from lab.benchmarks.bench import COUNTING
 from .world import break_all_members
 
 pytestmark = [pytest.mark.etcd, pytest.mark.timeout(1200)]
-MAX_ROUND_TRIPS = 175
+MAX_ROUND_TRIPS = 180
 """The count varies by a few with the damage that the power cut leaves."""
 POLLS = ("net.probe_health", "files.measure_room", "systemd.show_units", "client.ctl_json")
 """These are repeated while a program starts, so a row of them counts once."""

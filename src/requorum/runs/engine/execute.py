@@ -58,7 +58,7 @@ def execute(context: Context, progress: Progress, until: str = "") -> Proof | No
     try:
         return _execute(context, progress, until)
     except RequorumError:
-        context.journal.copies.wait()  # a resume from another machine must find the steps that were done
+        context.journal.copies.flush()  # a resume from another machine must find the steps that were done
         raise
 
 
@@ -92,7 +92,7 @@ def _execute(context: Context, progress: Progress, until: str) -> Proof | None:
             stored_sources.hold(context)  # once the run has its locks, and if the re-survey changes its source
             held = needed
         if phase.steps[0].kind == until:
-            journal.copies.wait()
+            journal.copies.flush()
             return None
     stored_sources.release(context)
     journal.write(journals.FINISHED)
@@ -161,7 +161,7 @@ def _run_phase(context: Context, steps: list[Step], progress: Progress) -> list[
         step_type, target = registry.type_of(step), target_of(context.plan, step)
         report(step, "begins", step_type.wait_note)
         try:
-            _write(context, journals.BEGIN, step, held=_locks_for(context, step))
+            _begin(context, step)
             if aborted.is_set():
                 return
             result = msgspec.to_builtins(_retry_on_disconnect(context, partial(step_type.do, context, target)))
@@ -239,6 +239,19 @@ def _keep_stopped(context: Context, phase: Phase) -> list[tuple[Step, Exception]
         step for step in begun_steps if step.kind == "stop services" and step.host not in context.journal.left_out
     ]
     return [(step, err) for step, err in zip(stopped, parallel_map(stop_again, stopped), strict=True) if err]
+
+
+def _begin(context: Context, step: Step) -> None:
+    """Check the locks, and journal that a step begins.
+
+    One call usually does both, so the hosts get the line before this machine does. The line of a step that moves data
+    changes what a resume checks, so it must not exist anywhere unless the local journal has it.
+    """
+    held = _locks_for(context, step)
+    if held and registry.type_of(step).moves_data:
+        _retry_on_disconnect(context, partial(parallel_map, held.check, held.members))
+        held = None
+    _write(context, journals.BEGIN, step, held=held)
 
 
 def _locks_for(context: Context, step: Step) -> journals.HeldLocks | None:
