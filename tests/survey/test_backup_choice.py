@@ -31,7 +31,7 @@ def days_read(member, listed, spans=(), damaged=(), release=lambda _: None, spar
         dbs = [Unknown(unknown="damaged") if item.taken in damaged else item.header or member.db for item in batch]
         return [SnapshotEvidence(path="", host="", db=db) for db in dbs]
 
-    wal = replace(member.wal, runs=tuple(TermRange(first=first, last=last, term=2) for first, last in spans))
+    wal = replace(member.known_log, runs=tuple(TermRange(first=first, last=last, term=2) for first, last in spans))
     shortlist.read_best(listed, Disks.of([replace(member, log=wal)]), read, release, spares=spares)
     return sorted(days)
 

@@ -24,7 +24,7 @@ ALONE = (1,)
 
 def unmounted(member):
     volume = MissingMount(point="/my disk", source="LABEL=etcd", file="/etc/fstab")
-    return replace(member, place=replace(member.layout, unmounted=(volume,)), deployment=SystemdDeployment())
+    return replace(member, place=replace(member.known_place, unmounted=(volume,)), deployment=SystemdDeployment())
 
 
 def serving(number, of=evidence.THREE):
@@ -44,7 +44,7 @@ def test_only_member_is_never_healthy_started_or_restored(member, backup):
     assert (verdict.kind, finding(verdict).level) == (model.UNDECIDED, "danger")
     assert action_for(survey).command.args[0] in ("survey", "check")
     assert "`systemctl stop etcd.service && mount '/my disk'`; then leave etcd stopped" in finding(verdict).fix
-    assert ("bare directory" in finding(verdict).evidence) == bool(member.wal)
+    assert ("bare directory" in finding(verdict).evidence) == bool(member.known_log)
     assert codec.decode(json.dumps(asdict(survey)).encode(), Survey) == survey
 
 

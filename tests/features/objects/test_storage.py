@@ -79,7 +79,8 @@ def test_kind_is_matched_as_in_kubectl():
 
 
 def test_protobuf_is_imported_lazily():
-    code = "import sys; from requorum.survey.kubernetes import applicable, decoding; sys.exit('google.protobuf' in sys.modules)"
+    code = "import sys; from requorum.features.objects import for_apply; "
+    code += "from requorum.survey.kubernetes import decoding; sys.exit('google.protobuf' in sys.modules)"
     subprocess.run([sys.executable, "-c", code], check=True)
 
 
