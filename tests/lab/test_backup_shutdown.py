@@ -17,6 +17,8 @@ pytestmark = [pytest.mark.etcd, pytest.mark.timeout(1800)]
 )
 def test_snapshot_is_stored_before_the_power_goes_off(up, options):
     world = up(hosts=1, **options)
+    if "no_python" in options:  # an empty db beside an API server would be taken for lost data
+        world.lab.etcdctl("put", "kept", "1")
     store = stored.directory_store(world.folder / "store")
     urls = [store.url, "node1:/var/backups/etcd"]
     configure(world, name="demo", stores=urls)

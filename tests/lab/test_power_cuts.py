@@ -15,7 +15,7 @@ from .world import Child, World, break_all_members, suspend, unsuspend
 pytestmark = [pytest.mark.etcd, pytest.mark.timeout(1200), pytest.mark.slow]
 
 USAGE, PARTLY, UNREACHABLE, MIDWAY = 2, 3, 5, 7
-REPAIRS = ("put back keys", "change address", "renew certificates", "update cluster")
+REPAIRS = ("put back keys", "change address", "renew certificates", "repair files", "update cluster")
 IDLE = (*REPAIRS, "bring tools", "drop leased keys", "the operator's word", "hand back")
 PHASES = [kind for _, kind, _ in REBUILD if kind not in IDLE]
 """The phases of a rebuild that have work to do in the lab."""

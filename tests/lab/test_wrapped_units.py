@@ -77,6 +77,7 @@ def test_wrapped_members_are_recovered_and_rolled_back(world):
 
 
 def test_evidence_degrades_from_the_process_to_the_journal_and_the_disk(world):
+    world.lab.etcdctl("put", "kept", "1")  # an empty db beside an API server would be taken for lost data
     install(world, opaque, computing, opaque)
     first, second, third = world.hosts
     for host in (first, second):
