@@ -25,9 +25,9 @@ def host(tmp_path, monkeypatch):
     return stand_in
 
 
-def pod_failure_reason(host, state, journal):
+def pod_failure_reason(host, state, journal, result="exit-code"):
     """Return why a pod that was just started will not run, given that kubelet has exited with this journal line."""
-    host.report_unit(ActiveState=state, MainPID=0, InvocationID="0123abcd", Result="exit-code", ExecMainCode=1)
+    host.report_unit(ActiveState=state, MainPID=0, InvocationID="0123abcd", Result=result, ExecMainCode=1)
     host.install("journalctl", f"echo {shlex.quote(journal)}")
     manifest = host.root / "etcd.yaml"
     manifest.touch()
@@ -39,6 +39,10 @@ def pod_failure_reason(host, state, journal):
 
 def test_kubelet_restarting_until_its_runtime_responds_is_not_a_failure(host):
     assert pod_failure_reason(host, "activating", RUNTIME_DOWN) == ""
+
+
+def test_kubelet_between_two_starts_without_an_error_is_not_a_failure(host):
+    assert pod_failure_reason(host, "activating", "", result="success") == ""
 
 
 @pytest.mark.parametrize(

@@ -36,8 +36,6 @@ POD_START_SECONDS = 90.0
 
 This allows for a slow start after a power failure, which can take 50 s.
 """
-RUNTIME_DOWN_MESSAGE = "validate service connection"
-"""Text in kubelet's exit message that indicates that the container runtime is not up yet."""
 STARTS_WHEN_UNFENCED = True
 
 
@@ -390,11 +388,10 @@ def failure_reason(host: Connection, deployment: StaticPodDeployment, directorie
     )
     running = bool(host.call(processes.find_holders, list(directories)))
     if not (running or unit.main_pid):
-        reason = _explain_daemon(host, kubelet.UNIT)
-        restarting = unit.active == "activating" and RUNTIME_DOWN_MESSAGE in reason
-        if restarting and min(age, host.call(processes.read_process_age, 1)) < POD_START_SECONDS:
+        is_early = min(age, host.call(processes.read_process_age, 1)) < POD_START_SECONDS
+        if is_early and _next_start_may_work(host, unit):
             return ""
-        return reason
+        return _explain_daemon(host, kubelet.UNIT)
     ending = supervision.read_ending(host, deployment, running)
     if ending.at >= host.call(net.read_clock) - age:  # otherwise it belongs to an earlier start
         if ending.looping:
@@ -406,6 +403,14 @@ def failure_reason(host: Connection, deployment: StaticPodDeployment, directorie
         return ""
     error, _ = host.call(pod_logs.read_kubelet_error, kubelet.UNIT, deployment.pod, age)
     return error
+
+
+def _next_start_may_work(host: Connection, unit: systemd.Unit) -> bool:
+    """Return whether systemd is about to start kubelet again, and kubelet has reported no error that would persist."""
+    if unit.active != "activating":
+        return False
+    ending = host.call(unit_endings.read_for, unit, "daemon", host.call(net.read_clock))
+    return ending.result != "failed" or ending.lacked_runtime
 
 
 def read_ending(host: Connection, deployment: StaticPodDeployment, running: bool) -> Ending:

@@ -51,6 +51,7 @@ class Ending:
     - ``failed_command``: a unit's wrapper or ExecStartPre command, if that failed and the journal has no line from etcd.
     - ``no_quorum``: whether etcd was waiting for a leader at the end.
     - ``refused_swap``: whether kubelet exited because swap was on.
+    - ``lacked_runtime``: whether kubelet exited because the container runtime did not respond.
     - ``memory_limit``: the limit in bytes, or 0. ``memory_setting`` is the name under which it is configured.
     - ``memory_scope``: whether the kernel ran out of the memory within a limit, or of the host's. Empty if unknown.
     - ``start_timeout``: the unit's current TimeoutStartSec, as systemd prints it.
@@ -83,6 +84,7 @@ class Ending:
     enable_command: str = ""
     scaled_down: bool = False
     leftover_sandbox: bool = False
+    lacked_runtime: bool = False
 
     @property
     def disaster(self) -> str:

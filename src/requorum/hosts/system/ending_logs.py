@@ -23,6 +23,7 @@ _DAEMON_FATAL = re.compile(
 _KLOG_HEADER = re.compile(r'^[EF]\d{4} \S+ +\d+ \S+\] (?:"command failed" err=)?')
 _OOM_KILL = re.compile(r"(Memory cgroup out|Out) of memory[^:]*: Kill(?:ed)? process \d+ \(etcd\)")
 _SWAP_ERROR = "running with swap on"
+_RUNTIME_ERROR = "validate service connection"
 _KERNEL_SLACK_SECONDS = 10
 
 
@@ -74,7 +75,12 @@ def with_daemon_log(ending: Ending, log: str) -> Ending:
     if ending.result != "failed" or not lines:
         return ending
     line = _KLOG_HEADER.sub("", lines[-1])
-    return replace(ending, last_fatal_line=line[: server_messages.MAX_LENGTH], refused_swap=_SWAP_ERROR in line)
+    return replace(
+        ending,
+        last_fatal_line=line[: server_messages.MAX_LENGTH],
+        refused_swap=_SWAP_ERROR in line,
+        lacked_runtime=_RUNTIME_ERROR in line,
+    )
 
 
 @composite
