@@ -57,10 +57,8 @@ class Driver(Protocol[D_contra]):
 
     ``read_ending`` returns how etcd last ended. It reads logs only if the member is down or restarting.
 
-    Two functions return a description of a problem, or an empty string if they find none:
-
-    - ``start_blocker``: why the member would fail to start; checked before any data is moved
-    - ``failure_reason``: why the member is not running after requorum started it, based on the same ending
+    ``failure_reason`` returns why the member is not running after requorum started it, based on the same ending. It
+    returns an empty string if it finds no problem.
 
     A driver may also define any function that is marked :func:`driver_may_override`.
     """
@@ -90,7 +88,6 @@ class Driver(Protocol[D_contra]):
     def restore_config(self, host: Connection, deployment: D_contra, run: str, holder: str = "", /) -> None: ...
     def stop(self, host: Connection, deployment: D_contra, directories: Sequence[Path], /) -> tuple[int, ...]: ...
     def start(self, host: Connection, deployment: D_contra, etcd: Path, /) -> None: ...
-    def start_blocker(self, host: Connection, deployment: D_contra, /) -> str: ...
     def read_ending(self, host: Connection, deployment: D_contra, running: bool, /) -> Ending: ...
     def read_server_logs(self, host: Connection, deployment: D_contra, lines: int, /) -> dict[str, str]: ...
     def extract_binaries(
@@ -156,6 +153,16 @@ def driver_may_override(default: Callable[P, R]) -> Callable[P, R]:
         return action(*args, **kwargs)
 
     return dispatch
+
+
+@driver_may_override
+def start_blocker(host: Connection, deployment: Deployment) -> str:
+    """Return why a member would fail to start, or an empty string. Raises RequorumError if its settings are invalid.
+
+    A run asks before it moves any data. For most kinds, the survey's start checks cover everything else.
+    """
+    driver_for(deployment).read_config(host, deployment)
+    return ""
 
 
 @driver_may_override

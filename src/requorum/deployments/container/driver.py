@@ -131,12 +131,6 @@ def start(host: Connection, deployment: ContainerDeployment, etcd: Path) -> None
     systemd.start(host, deployment.service, etcd)
 
 
-def start_blocker(host: Connection, deployment: ContainerDeployment) -> str:
-    """Return an empty string, because the survey's start checks cover this kind. Raises if its settings are invalid."""
-    read_config(host, deployment)
-    return ""
-
-
 def failure_reason(host: Connection, deployment: ContainerDeployment, directories: Sequence[Path]) -> str:
     """Return why the member stopped after being started, or an empty string if it is running.
 

@@ -159,12 +159,6 @@ def start(host: Connection, deployment: ExistingDeployment, _: Path) -> None:
     wait_until(has_started, _START_SECONDS)  # otherwise, failure_reason would report the previous exit
 
 
-def start_blocker(host: Connection, deployment: ExistingDeployment) -> str:
-    """Return an empty string, because the survey's start checks cover this kind. Raises if its settings are invalid."""
-    read_config(host, deployment)
-    return ""
-
-
 def failure_reason(host: Connection, deployment: ExistingDeployment, directories: Sequence[Path]) -> str:
     """Return why the member stopped after being started, or an empty string if it is running."""
     if host.call(processes.find_holders, list(directories)):

@@ -173,12 +173,6 @@ def start(host: Connection, deployment: ProcessDeployment, etcd: Path) -> None:
     host.call(processes.start_detached, argv, deployment.log_file)
 
 
-def start_blocker(host: Connection, deployment: ProcessDeployment) -> str:
-    """Return an empty string, because the survey's start checks cover this kind. Raises if its settings are invalid."""
-    read_config(host, deployment)
-    return ""
-
-
 def _log_offset_path(deployment: ProcessDeployment) -> Path:
     return deployment.config_file.with_name(f".{deployment.config_file.name}.requorum-log")
 

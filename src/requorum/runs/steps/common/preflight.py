@@ -51,7 +51,7 @@ def do(context: Context, member: PlanMember) -> PreflightResult:
 def require_startable(context: Context, member: PlanMember) -> None:
     """Raise RequorumError if a member's host would not let its etcd start. The member need not be fenced."""
     host = context.host(member)
-    if fault := kinds.driver_for(member.deployment).start_blocker(host, member.deployment):
+    if fault := kinds.start_blocker(host, member.deployment):
         raise RequorumError(f"{member.name} would fail to start: {fault}", hint="fix the problem, then resume the run")
     if member.role in ("start", "replace") and (denied := kinds.denied_paths(host, member.deployment, member.config)):
         command = join(["chown", "-R", member.deployment.user, f"{member.place.data_dir}/", f"{member.place.wal_dir}/"])
