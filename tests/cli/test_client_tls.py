@@ -35,3 +35,25 @@ def test_the_member_is_examined_backed_up_and_rebuilt(requorum, tmp_path, etcd_d
         assert live.stored(live.first) == {"/kept": 2}
     finally:
         live.kill()
+
+
+@pytest.mark.etcd
+def test_a_member_whose_certificate_covers_only_a_lost_name_is_rebuilt(requorum, tmp_path, etcd_dir):
+    live = secured.lay_out(tmp_path / "cluster", etcd_dir, 1)
+    ca, (cert, key) = live.certificate("ca", signed=False)[0], live.certificate("server")
+    live.tls = ("--insecure-skip-tls-verify", f"--cert={cert}", f"--key={key}")
+    url, port = live.first.client_url, live.first.client_url.rpartition(":")[2]
+    for setting, name in (("listen-client-urls", "localhost"), ("advertise-client-urls", "gone.invalid")):
+        live.replace_in_config(live.first, f"{setting}: {url}", f"{setting}: https://{name}:{port}")
+    live.set(live.first, client_transport_security=f"\n  cert-file: {cert}\n  key-file: {key}\n  trusted-ca-file: {ca}")
+    try:
+        live.start()
+        live.ctl("put", "/kept", "v", user=None)
+        live.kill()
+        live.db.write_bytes(b"torn" * 8192)
+        findings = requorum.json("survey", "-i", live.inventory)["verdict"]["findings"]
+        assert [it["level"] for it in findings if it["code"] == "unresolved-name"] == ["warning"]
+        requorum(*live.command("recover"), code=(0, 3))
+        assert live.stored(live.first) == {"/kept": 2}
+    finally:
+        live.kill()

@@ -248,13 +248,14 @@ BY_ADDRESS = {
     ],
 }
 FORGET = "sed -i '/node[{}]/d' /etc/hosts"
+ONLY_NAME_FOR_CLIENTS = setting("CERT_FILE", "/srv/only-names.pem")
 BY_NAME = {
     "name-resolution": [
         (FORGET.format("123"), unit("ExecStartPre=+/bin/cp /root/saved/hosts /etc/hosts")),
         (on("3", FORGET.format("12")), on("12", FORGET.format("3"))),
         (on("12", FORGET.format("3")),),
         (on("3", FORGET.format("3")),),
-        (setting("ADVERTISE_CLIENT_URLS", "https://gone.invalid:2379"),),
+        (setting("ADVERTISE_CLIENT_URLS", "https://gone.invalid:2379"), ONLY_NAME_FOR_CLIENTS),
         ("sed -i 's#^ETCD_INITIAL_CLUSTER=.*#&,gone=https://gone.invalid:2380#' /etc/etcd.env",),
     ]
 }
@@ -264,7 +265,8 @@ def all_members_work(world):
     for host in world.hosts:
         world.lab.ssh(host.name, "systemctl start --no-block etcd")
     endpoints = ",".join(f"https://{host.address}:2379" for host in world.hosts)
-    ask = f"cd /root/saved/ssl && etcdctl --command-timeout=2s {TLS} --endpoints {endpoints} endpoint health"
+    flags = f"--command-timeout=2s {TLS} --insecure-skip-tls-verify"  # a client may reach a member by any name
+    ask = f"cd /root/saved/ssl && etcdctl {flags} --endpoints {endpoints} endpoint health"
     return wait_until(lambda: succeeds(world, ask), scaled_timeout(5), 0.5)
 
 

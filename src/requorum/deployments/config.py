@@ -7,6 +7,7 @@ from typing import ClassVar, Literal
 
 from requorum.base.messages.hint import KeepsCommands
 from requorum.etcd.raft import identity
+from requorum.hosts.system.net import UNVERIFIED
 from requorum.hosts.system.peer_transfer import PeerTls
 
 SECURE = ("https:", "unixs:")
@@ -73,6 +74,7 @@ class MemberConfig:
 
     - ``endpoint``: the client URL
     - ``unresolved_endpoint``: the advertised client URL, if it does not resolve and a listener has taken its place
+    - ``uncertified_listener``: that listener, if the server certificate does not cover it
     - ``quota``: the backend quota in bytes
     - ``ca``, ``cert``, ``key``: TLS files on the host for connecting as a client; empty without TLS
     - ``client``: the files that replace those three if they cannot work
@@ -119,11 +121,19 @@ class MemberConfig:
     listen_client_urls: tuple[str, ...] = field(default=(), compare=False)
     unresolved_endpoint: str = field(default="", compare=False)
     client: ClientTls | None = field(default=None, compare=False)
+    uncertified_listener: str = field(default="", compare=False)
+
+    @property
+    def tls_files(self) -> ClientTls:
+        """The files to connect to any member with."""
+        return self.client or ClientTls(ca=self.ca, cert=self.cert, key=self.key)
 
     @property
     def tls(self) -> ClientTls:
-        """The files to connect with."""
-        return self.client or ClientTls(ca=self.ca, cert=self.cert, key=self.key)
+        """The files to connect to ``endpoint`` with. A connection to the member's own listener stays on its host."""
+        if self.uncertified_listener and self.endpoint == self.uncertified_listener:
+            return replace(self.tls_files, ca=UNVERIFIED)
+        return self.tls_files
 
     @property
     def advertised_client_url(self) -> str:

@@ -6,7 +6,7 @@ from ipaddress import ip_address
 from urllib.parse import urlsplit
 
 from requorum.deployments.config import Hazard, MemberConfig
-from requorum.deployments.settings import DEFAULT_PEER_URL
+from requorum.deployments.settings import DEFAULT_CLIENT_URL, DEFAULT_PEER_URL
 from requorum.hosts.connection import Connection
 from requorum.hosts.system import net
 
@@ -156,11 +156,11 @@ def _host_and_port(url: str) -> tuple[str, int]:
 def listeners_for_endpoint(host: Connection, config: MemberConfig) -> tuple[str, ...]:
     """Return the client URLs that the member listens at, if its advertised one does not resolve on its host."""
     names = net.host_names([config.endpoint])
-    if not (names and config.listen_client_urls and host.call(net.find_unresolvable, list(names))):
+    if not (names and host.call(net.find_unresolvable, list(names))):
         return ()
     loopback = {"0.0.0.0": "127.0.0.1", "::": "[::1]"}  # noqa: S104 - compared, not bound
     urls = []
-    for url in config.listen_client_urls:
+    for url in config.listen_client_urls or (DEFAULT_CLIENT_URL,):
         name, port = _host_and_port(url)
         if url.startswith(("http:", "https:")) and name and name not in names:
             urls.append(f"{urlsplit(url).scheme}://{loopback[name]}:{port}" if name in loopback else url)

@@ -14,11 +14,12 @@ from requorum.deployments.flagnames import KNOWN, WITHOUT_VALUE
 from requorum.hosts.system.peer_transfer import PeerTls
 
 DEFAULT_QUOTA = 2 << 30
+DEFAULT_CLIENT_URL = "http://localhost:2379"
 DEFAULT_PEER_URL = "http://localhost:2380"
 CERTIFICATES = ("trusted-ca-file", "cert-file", "peer-trusted-ca-file", "peer-cert-file")
 _LISTENERS = {
     "listen-peer-urls": DEFAULT_PEER_URL,
-    "listen-client-urls": "http://localhost:2379",
+    "listen-client-urls": DEFAULT_CLIENT_URL,
     "listen-client-http-urls": "",
     "listen-metrics-urls": "",
 }
@@ -191,7 +192,7 @@ def member_config(data: Mapping[str, Any], path: str, client: Mapping[str, str] 
         data_dir=data_dir,
         wal_dir=str(wal_dir),
         peer_urls=tuple(_split_list(data.get("initial-advertise-peer-urls") or DEFAULT_PEER_URL)),
-        endpoint=endpoint or "http://localhost:2379",
+        endpoint=endpoint or DEFAULT_CLIENT_URL,
         initial_cluster=str(data.get("initial-cluster", "")),
         token=str(data.get("initial-cluster-token", "etcd-cluster")),
         state=str(data.get("initial-cluster-state") or "new"),

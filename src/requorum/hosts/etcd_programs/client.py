@@ -26,7 +26,8 @@ def client_flags(endpoint: str, ca: str, cert: str, key: str) -> list[str]:
     if endpoint.startswith("http://"):
         return flags  # etcdctl would load the files, although it does not use them
     if ca == net.UNVERIFIED:
-        return [*flags, "--insecure-transport=false", "--insecure-skip-tls-verify"]
+        flags += ["--insecure-transport=false", "--insecure-skip-tls-verify"]
+        ca = ""
     for name, value in (("cacert", ca), ("cert", cert), ("key", key)):
         if value:
             flags.append(f"--{name}={value}")

@@ -30,12 +30,13 @@ def etcdctl_argv(members: Sequence[PlanMember], *, slow: bool = False) -> list[s
     ``slow`` adds a long timeout, for requests whose duration grows with the db size.
     """
     endpoints = ",".join(member.config.endpoint for member in members)
-    argv = ["etcdctl", f"--endpoints={endpoints}", *(_tls_flags(members[0]) if members else [])]
+    argv = ["etcdctl", f"--endpoints={endpoints}", *(_tls_flags(members) if members else [])]
     return [*argv, LONG_TIMEOUT] if slow else argv
 
 
-def _tls_flags(member: PlanMember) -> list[str]:
-    tls = member.config.tls
+def _tls_flags(members: Sequence[PlanMember]) -> list[str]:
+    config = members[0].config
+    tls = config.tls if len(members) == 1 else config.tls_files
     return client_flags("", tls.ca, tls.cert, tls.key)[1:]
 
 

@@ -26,15 +26,16 @@ MAX_BYTES = 1 << 20
 
 def choose(host: Connection, config: MemberConfig) -> MemberConfig:
     """Return the configuration, with another ``endpoint`` and ``client`` if the default ones cannot work."""
-    return _with_tls_files(host, _with_resolvable_endpoint(host, config))
-
-
-def _with_resolvable_endpoint(host: Connection, config: MemberConfig) -> MemberConfig:
-    """etcd never resolves the client URL that it advertises, so it serves even if that name is gone."""
-    for url in surroundings.of(host).listeners_for_endpoint(config):
+    # etcd never resolves the client URL that it advertises, so it serves even if that name is gone.
+    listeners = surroundings.of(host).listeners_for_endpoint(config)
+    if not listeners:
+        return _with_tls_files(host, config)
+    config = replace(config, unresolved_endpoint=config.endpoint)
+    for url in listeners:
         if url.startswith("http:") or not config.server_certificate or _is_certified(host, config, url):
-            return replace(config, endpoint=url, unresolved_endpoint=config.endpoint)
-    return config
+            return _with_tls_files(host, replace(config, endpoint=url))
+    config = _with_tls_files(host, replace(config, endpoint=listeners[0]))
+    return replace(config, uncertified_listener=listeners[0])
 
 
 def _is_certified(host: Connection, config: MemberConfig, url: str) -> bool:

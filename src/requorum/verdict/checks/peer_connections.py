@@ -197,7 +197,7 @@ def _mismatch(member: MemberEvidence, names: Sequence[str], level: Level) -> Fin
 def _client_mismatch(member: MemberEvidence) -> Iterator[Finding]:
     """Warn if the server certificate lacks the client URL's host. etcd starts, and clients may use another name."""
     assert member.known_config
-    url, path = urlsplit(member.known_config.endpoint), member.known_config.server_certificate
+    url, path = urlsplit(member.known_config.advertised_client_url), member.known_config.server_certificate
     for certificate in member.certificates if url.scheme == "https" and url.hostname else ():
         if certificate.path == path and certificate.names and not covers(certificate, url.hostname or ""):
             yield Finding(
