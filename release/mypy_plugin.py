@@ -2,22 +2,29 @@
 
 - ``Code = codes_of(TABLE)`` is the ``Literal`` type of the table's keys.
 - A ``Hint`` must not lose its commands unnoticed. mypy itself rejects one where a ``str`` is declared. This plugin
-  rejects one that is formatted, and a hint that is made from the bare text of another.
+  rejects one that is formatted or converted, and the fields that hold only its text. That leaves ``Hint.text`` as the
+  one way to drop them, and no other hint may be built from it.
 """
 
-import ast
-import re
 from collections.abc import Callable
-from pathlib import Path
 
 from mypy import nodes, types
 from mypy.checker import TypeChecker
-from mypy.plugin import AttributeContext, DynamicClassDefContext, FunctionSigContext, MethodContext, Plugin
+from mypy.plugin import (
+    AttributeContext,
+    CheckerPluginInterface,
+    DynamicClassDefContext,
+    FunctionContext,
+    FunctionSigContext,
+    MethodContext,
+    Plugin,
+)
 from mypy.plugins.dataclasses import replace_function_sig_callback
 
 _HINT = "requorum.base.messages.hint.Hint"
 _ERROR_HINT = "requorum.base.errors.RequorumError.hint"
-_HINT_NAME = re.compile(r"hint|advice|remedy|\bfix")
+_WARNING_TEXT = "requorum.base.messages.reasons.Reason.text"
+_SHOW_MESSAGES = ("requorum.base.messages.", "requorum.cli.", "requorum.compat.")
 
 
 class Messages(Plugin):
@@ -34,9 +41,15 @@ class Messages(Plugin):
     def get_attribute_hook(self, fullname: str) -> Callable[[AttributeContext], types.Type] | None:
         """Return the hook for a use of the attribute ``fullname``."""
         owner, _, name = fullname.rpartition(".")
+        if fullname in (f"{_HINT}.text", _WARNING_TEXT):
+            return _reject_text_in_hint
         if fullname == _ERROR_HINT or _advice_field(self._class_named(owner)) == name:
-            return _reject_bare_text
+            return _reject_bare_advice
         return None
+
+    def get_function_hook(self, fullname: str) -> Callable[[FunctionContext], types.Type] | None:
+        """Return the hook for a call of the function or class ``fullname``."""
+        return _reject_conversion if fullname == "builtins.str" else None
 
     def get_function_signature_hook(self, fullname: str) -> Callable[[FunctionSigContext], types.FunctionLike] | None:
         """Return the hook for the signature of the function or class ``fullname``."""
@@ -93,29 +106,30 @@ def _reject_formatting(context: MethodContext) -> types.Type:
     return context.default_return_type
 
 
-def _reject_bare_text(context: AttributeContext) -> types.Type:
-    """Reject the text of a hint within an expression that may be a Hint, or in a variable that is named as one."""
+def _shows_messages(api: CheckerPluginInterface) -> bool:
+    """Return whether the module that is being checked may use the text of a hint without saying so."""
+    assert isinstance(api, TypeChecker)
+    return not api.tree.fullname.startswith("requorum.") or api.tree.fullname.startswith(_SHOW_MESSAGES)
+
+
+def _reject_conversion(context: FunctionContext) -> types.Type:
+    arguments = [argument for group in context.arg_types for argument in group]
+    if any(map(_may_be_hint, arguments)) and not _shows_messages(context.api):
+        context.api.fail("Converting a Hint drops its commands; pass it on, or use its text", context.context)
+    return context.default_return_type
+
+
+def _reject_bare_advice(context: AttributeContext) -> types.Type:
+    if not context.is_lvalue and not _shows_messages(context.api):
+        context.api.fail("This text lacks its commands; use advice instead", context.context)
+    return _reject_text_in_hint(context)
+
+
+def _reject_text_in_hint(context: AttributeContext) -> types.Type:
     assert isinstance(context.api, TypeChecker)
-    if context.is_lvalue:
-        return context.default_attr_type
-    accepts_hint = any(map(_may_be_hint, context.api.expr_checker.type_context))
-    if accepts_hint or _assigns_hint(context.api.path, context.context.line):
+    if not context.is_lvalue and any(map(_may_be_hint, context.api.expr_checker.type_context)):
         context.api.fail("This text lacks its commands; pass on advice instead", context.context)
     return context.default_attr_type
-
-
-def _assigns_hint(path: str, line: int) -> bool:
-    """Return whether a line is part of an assignment to a hint. mypy does not show a hook the enclosing statement."""
-    for node in ast.walk(ast.parse(Path(path).read_bytes())):
-        if isinstance(node, ast.Assign):
-            target = node.targets[0]
-        elif isinstance(node, ast.AugAssign | ast.AnnAssign | ast.NamedExpr):
-            target = node.target
-        else:
-            continue
-        if node.lineno <= line <= (node.end_lineno or line) and _HINT_NAME.search(ast.unparse(target)):
-            return True
-    return False
 
 
 def _define_type(context: DynamicClassDefContext) -> None:

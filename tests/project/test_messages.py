@@ -46,7 +46,10 @@ def use(given: Hint, either: str | Hint, err: Refused, note: Note) -> str:
     Refused("no", hint="first " + note.fix)  # rejected
     hints = [err.hint]  # rejected
     replace(note, level=2)  # rejected
-    print(f"{given.text} {err.hint} {note.fix}")
+    plain = f"{err.hint} {note.fix}"  # rejected
+    plain = str(given)  # rejected
+    Refused("no", hint=f"first {given.text}")  # rejected
+    print(f"{given.text} {err.with_advice.text}")
     Refused("no", hint=join_hints(["first " + given, err.advice, note.advice]))
     replace(Note(1, given), level=2, fix=note.advice)
     err.hint = given

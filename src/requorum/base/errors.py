@@ -18,7 +18,7 @@ from collections.abc import Sequence
 from typing import TYPE_CHECKING, ClassVar, Literal
 
 from requorum.base.messages.error_codes import ErrorCode
-from requorum.base.messages.hint import Hint
+from requorum.base.messages.hint import Hint, join_hints
 from requorum.base.messages.message import Message
 
 if TYPE_CHECKING:
@@ -56,6 +56,11 @@ class RequorumError(Message, Exception):
     def commands(self) -> tuple[Suggestion, ...]:
         """The ``leading`` commands, then those of the hint."""
         return tuple(dict.fromkeys((*self.leading, *self.advice.commands)))
+
+    @property
+    def with_advice(self) -> Hint:
+        """The ``message``, followed by the ``advice``. It is the text of a warning that reports this error."""
+        return join_hints((self.message, self.advice))
 
     @property
     def hint(self) -> str:

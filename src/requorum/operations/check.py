@@ -170,9 +170,9 @@ def compare_members(world: ClusterAccess, survey: Survey) -> tuple[Proof | None,
     try:
         return compare(clients, joining_later=learners), "", "info", False
     except Denied as err:
-        return None, f"{err.message}; {err.hint}", "warning", False
+        return None, err.with_advice.text, "warning", False
     except RequorumError as err:
-        return None, f"{err.message}; {err.hint}" if err.hint else err.message, "danger", isinstance(err, DataMismatch)
+        return None, err.with_advice.text, "danger", isinstance(err, DataMismatch)
 
 
 def serving_clients(world: ClusterAccess, survey: Survey) -> list[Endpoint]:

@@ -180,7 +180,7 @@ def _run_on_all(
         except Unreachable as err:
             return FenceRow(host=name, ok=False, what=f"unreachable: {err.message}")
         except Locked as err:
-            return FenceRow(host=name, ok=False, what=f"{err.message}; {err.hint}")
+            return FenceRow(host=name, ok=False, what=err.with_advice.text)
         except (RequorumError, OSError) as err:
             return FenceRow(host=name, ok=False, what=str(err))
 
@@ -265,7 +265,7 @@ def _lift(names: Sequence[str], is_finished: leftover_fences.IsFinished, connect
                     f"`requorum member replace {quote(target.name)}`"
                 )
             if refusal := kinds.takeover_refusal(connection, target.deployment):
-                raise RequorumError(f"etcd stays fenced: {refusal.message}; {refusal.hint}")
+                raise RequorumError(f"etcd stays fenced: {refusal.with_advice.text}")
             should_start = target.deployment.wanted
             driver.restore_config(connection, target.deployment, fenced_by)
             if should_start and target.known_tools:

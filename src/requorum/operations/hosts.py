@@ -273,7 +273,7 @@ def unavailable_hosts(connections: Connections, without: Sequence[str] = ()) -> 
         try:
             connections[name].call(net.read_clock)
         except RequorumError as err:
-            return err.message.removeprefix(f"{name}: ") + (f" ({err.hint})" if err.hint else "")
+            return err.message.removeprefix(f"{name}: ") + (f" ({err.advice.text})" if err.advice else "")
         return ""
 
     names = connections.names()

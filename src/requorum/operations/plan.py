@@ -259,7 +259,7 @@ def complete(world: ClusterAccess, judged: SurveyAndVerdict, plan: Plan) -> Plan
         notes += (f"note: the data is staged only after etcd has stopped, because {why}",)
     changed = [member for member in plan.members if member.role != "keep"]
     refusals = (kinds.takeover_refusal(world.connections[member.host], member.deployment) for member in changed)
-    notes += tuple(dict.fromkeys(f"note: the run will be refused: {it.message}; {it.hint}" for it in refusals if it))
+    notes += tuple(dict.fromkeys(f"note: the run will be refused: {it.with_advice.text}" for it in refusals if it))
     return PlanReport(survey=judged.survey, verdict=judged.verdict, plan=runbook.with_commands(plan), notes=notes)
 
 
@@ -298,7 +298,7 @@ def find_obstacle(world: ClusterAccess, judged: SurveyAndVerdict, choices: Choic
     except obstacles.Obstructed as err:  # the verdict's screen already has each obstacle and its fix
         return f"apply each fix first; {err.ways_past}"
     except RequorumError as err:
-        return "; ".join(filter(None, [err.message, err.hint]))
+        return err.with_advice.text
     short_of_space = [member for member in planned.started if member.place.free < disk_probe.START_BYTES]
     return "; ".join(
         f"not enough space on {member.host}: only {member.place.free >> 20} MiB is free next to {member.place.data_dir}"

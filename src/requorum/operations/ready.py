@@ -200,12 +200,12 @@ def _check_host(
 def _check_takeover(connection: Connection, member: PlanMember) -> Iterator[CheckResult]:
     refusal = kinds.takeover_refusal(connection, member.deployment)
     if isinstance(refusal, NotPaused):  # the controller is meant to run until an outage
-        yield "settings", "info", f"before a recovery: {refusal.message}; {refusal.hint}"
+        yield "settings", "info", f"before a recovery: {refusal.with_advice.text}"
     elif refusal:
-        yield "settings", "danger", f"a recovery would be refused: {refusal.message}; {refusal.hint}"
+        yield "settings", "danger", f"a recovery would be refused: {refusal.with_advice.text}"
     for hazard in member.config.hazards:
         if not hazard.refuses:  # the other checks report the rest
-            yield "settings", hazard.level, f"{hazard.setting}: {hazard.effect}; {hazard.remedy}"
+            yield "settings", hazard.level, f"{hazard.setting}: {hazard.effect}; {hazard.advice.text}"
 
 
 def _check_prerequisites(

@@ -57,11 +57,13 @@ class Item(KeepsCommands):
         """``command`` as a value, or None if there is nothing to run."""
         purpose = f"clear the {self.kind.replace('-', ' ')}"
         if self.on_host or self.kind == "kept-snapshot":
-            return on_host(self.host, self.command, purpose=purpose, can_lose_data=self.kind not in ("fence", "lock"))
+            return on_host(
+                self.host, self.advice.text, purpose=purpose, can_lose_data=self.kind not in ("fence", "lock")
+            )
         if commands := self.advice.commands:
             return commands[0]
         # An item that was read from JSON has only the text.
-        return suggest(*shellwords.split(self.command)[1:]) if self.command else None
+        return suggest(*shellwords.split(self.advice.text)[1:]) if self.advice else None
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)

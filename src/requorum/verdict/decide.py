@@ -4,6 +4,7 @@ from collections.abc import Sequence
 from dataclasses import dataclass, replace
 from typing import Literal
 
+from requorum.base.messages.hint import Hint
 from requorum.survey.evidence.member_state import describe_not_examined, is_examined, state_of
 from requorum.survey.evidence.model import Survey, Unknown
 from requorum.verdict import model, source_list, start_checks
@@ -149,7 +150,7 @@ def decide(
         refusal_hint=refusal.hint,
         refusal_code=refusal.code,
         rebuild_refusal=rebuild_refusal.text,
-        rebuild_hint=str(rebuild_refusal.hint),
+        rebuild_hint=Hint(rebuild_refusal.hint).text,
         rebuild_refusal_code=rebuild_refusal.code,
         basis=quorum_proof,
         differences=cluster.differences,

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterable
+from collections.abc import Callable, Iterable
 from typing import TYPE_CHECKING, ClassVar
 
 if TYPE_CHECKING:
@@ -20,7 +20,7 @@ class Hint(_Text):
     Nesting, ``+`` and :func:`join_hints` keep the commands. Use ``text`` where only the text is wanted.
 
     A Hint is a ``str`` at run time, but not to mypy, which therefore rejects it in ``str.join`` and wherever else plain
-    text is declared. ``release/mypy_plugin.py`` also rejects it in an f-string.
+    text is declared. ``release/mypy_plugin.py`` rejects the other ways to lose the commands.
     """
 
     commands: tuple[Suggestion, ...]
@@ -41,11 +41,13 @@ class Hint(_Text):
         hint.commands = tuple(dict.fromkeys(commands))
         return hint
 
-    @staticmethod
-    def of(text: str, commands: Iterable[Suggestion]) -> Hint:
-        """Return a hint whose text already names its commands, such as a reworded one."""
-        hint = Hint(text)
-        hint.commands = tuple(dict.fromkeys(commands))
+    def edited(
+        self, text: Callable[[str], str] | None = None, command: Callable[[Suggestion], Suggestion] | None = None
+    ) -> Hint:
+        """Return a copy in which one function has changed the text, and another each command."""
+        words = text(self.text) if text else self.text
+        hint = Hint(words)
+        hint.commands = tuple(dict.fromkeys(map(command, self.commands))) if command else self.commands
         return hint
 
     @property

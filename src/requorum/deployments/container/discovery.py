@@ -64,9 +64,9 @@ def find_container(host: Connection, unit: SystemdDeployment) -> SystemdDeployme
             refusal = inline.script_refusal(path, tracer.scripts[path], path, str(err))
         else:
             refusal = inline.refusal(unit.argv, unit.exec_at, str(err))
-        return replace(unit, odd=f"{refusal.message}\n{refusal.hint}")
+        return replace(unit, odd=f"{refusal.message}\n{refusal.advice.text}")
     except RequorumError as err:
-        return replace(unit, odd=f"{err.message}\n{err.hint}")
+        return replace(unit, odd=f"{err.message}\n{err.advice.text}")
     return deployment
 
 

@@ -72,7 +72,8 @@ def build_deployment(host: Connection, unit: Unit) -> SystemdDeployment:
         raise
     except RequorumError as err:
         in_container = not deployment.odd and isinstance(err, command.InContainer)
-        return replace(deployment, odd=deployment.odd or f"{err.message}\n{err.hint}", starts_container=in_container)
+        odd = deployment.odd or f"{err.message}\n{err.advice.text}"
+        return replace(deployment, odd=odd, starts_container=in_container)
     config = settings.from_flags(invocation.argv).get("config-file") or invocation.variables.get("ETCD_CONFIG_FILE", "")
     config = unitfile.resolve_path(invocation.directory, config) if config else ""
     return replace(

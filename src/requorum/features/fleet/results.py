@@ -69,7 +69,7 @@ def error_state(exit_code: int) -> ClusterState:
 def from_error(task: Task, err: errors.RequorumError) -> ClusterResult:
     """Return the result of a task that raised an error."""
     state, details = error_state(err.exit_code), (err.changed,) if err.changed else ()
-    return of_task(task, state, err.exit_code, err.message, code=err.code, hint=err.hint, details=details)
+    return of_task(task, state, err.exit_code, err.message, code=err.code, hint=err.advice.text, details=details)
 
 
 def timed_out(task: Task) -> ClusterResult:

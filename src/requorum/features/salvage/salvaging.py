@@ -61,7 +61,7 @@ def salvage_all(survey: Survey, holders: Sequence[Holder], files: DataFiles) -> 
                 )
                 salvaged.append(_failed(holder, Unknown(code="io-error", unknown=text)))
             except (RequorumError, OSError, EtcdFileError, CannotUnpack) as err:
-                text = "; ".join(filter(None, (err.message, err.hint))) if isinstance(err, RequorumError) else str(err)
+                text = err.with_advice.text if isinstance(err, RequorumError) else str(err)
                 salvaged.append(_failed(holder, Unknown(code="failed", unknown=text)))
     return tuple(salvaged)
 

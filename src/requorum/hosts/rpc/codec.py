@@ -95,7 +95,7 @@ def encode_error(err: BaseException) -> dict[str, Any]:
     if isinstance(err, commands.ProgramError):
         return {"program": [type(err).__name__, list(err.argv), err.outcome, err.detail]}
     if isinstance(err, RequorumError):
-        return {"ours": [err.message, err.hint, err.changed, _underlying_errno(err)]}
+        return {"ours": [err.message, err.advice.text, err.changed, _underlying_errno(err)]}
     return {"other": f"{type(err).__name__}: {err}"}
 
 

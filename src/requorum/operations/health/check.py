@@ -142,7 +142,7 @@ def evaluate(
     )
     summary = _healthy_summary(survey, proof)
     if worst and state != "ok":
-        summary = f"{worst.subject}: {worst.text}" + (f" ({worst.fix})" if worst.fix else "")
+        summary = f"{worst.subject}: {worst.text}" + (f" ({worst.advice.text})" if worst.advice else "")
     return Check(
         cluster=verdict.cluster,
         state=state,

@@ -93,7 +93,7 @@ def check_host(survey: Survey, host: HostEvidence, *, local_binaries: bool) -> I
             yield "data", "danger", _join((member.known_place.obstacle, member.known_place.remedy))
         for finding in hidden_data.findings(survey):
             if finding.subject == member.name:
-                yield "data", "danger", _join((finding.text, finding.fix))
+                yield "data", "danger", _join((finding.text, finding.advice.text))
         for part in (member.db, member.log):
             if isinstance(part, Unknown) and not setup_problem(member):
                 yield "data", "warning", f"cannot read the member's data: {part.unknown}"

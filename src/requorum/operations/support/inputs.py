@@ -11,7 +11,6 @@ from typing import TypeVar, cast
 
 from requorum.base import interfaces
 from requorum.base.errors import Refused, RequorumError, UsageError
-from requorum.base.messages.hint import Hint
 from requorum.base.messages.long_lists import abridged
 from requorum.base.messages.reasons import Reason
 from requorum.hosts.location import Location, parse_location
@@ -67,8 +66,10 @@ def open_inputs(where: HostSelection | None, identities: Sequence[Path] = ()) ->
         try:
             yield inputs
         except RequorumError as err:
-            commands = [replace(it, argv=tuple(map(files.as_given, it.argv))) for it in err.advice.commands]
-            err.message, err.hint = files.as_given(err.message), Hint.of(files.as_given(err.advice.text), commands)
+            err.message = files.as_given(err.message)
+            err.hint = err.advice.edited(
+                files.as_given, lambda it: replace(it, argv=tuple(map(files.as_given, it.argv)))
+            )
             raise
         inputs.report_unused_options()
 

@@ -42,9 +42,9 @@ def verify(members: Sequence[Endpoint], min_revision: int, denied: Denied) -> Pr
     text = (
         f"the members' hashes and member lists were not compared: {denied.message}. Every started member has a "
         f"leader and has reached revision {proof.revision}. To complete the verification, run `requorum check` "
-        f"and {denied.hint}"
+        "and "
     )
-    return add_warnings(proof, Reason(code="members-not-compared", text=text))
+    return add_warnings(proof, Reason(code="members-not-compared", text=text + denied.advice))
 
 
 def _wait_for_revision(members: Sequence[Endpoint], min_revision: int) -> list[_State]:

@@ -77,7 +77,7 @@ def locate(connection: Connection, host: Host) -> Located | None:
 def describe(err: RequorumError | OSError) -> str:
     """Return the message of an error from :func:`locate`, with its hint."""
     if isinstance(err, RequorumError):
-        return f"{err.message} ({err.hint})" if err.hint else err.message
+        return f"{err.message} ({err.advice.text})" if err.advice else err.message
     return str(err)
 
 

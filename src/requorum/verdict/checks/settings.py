@@ -67,7 +67,7 @@ def findings(survey: Survey) -> list[Finding]:
 
 
 def _hazard_finding(member: MemberEvidence, config: MemberConfig, hazard: Hazard) -> Finding:
-    place, text = f"{hazard.where}: {hazard.setting}", f"{hazard.effect}; {hazard.remedy}"
+    place, text = f"{hazard.where}: {hazard.setting}", f"{hazard.effect}; {hazard.advice.text}"
     finding = Finding(code="hazardous-setting", level=hazard.level, subject=member.name, text=text, name=hazard.kind)
     if hazard.kind == "no-volume":  # every member usually has it, and only equal texts are printed as one
         return replace(finding, evidence=place, fix=finding.advice)
@@ -128,15 +128,15 @@ def member_host_names(survey: Survey) -> set[str]:
 def refusal(survey: Survey, members: Sequence[MemberEvidence]) -> tuple[str, str]:
     """Return the message and hint for the first setting that blocks a recovery, or two empty strings."""
     blocker = coded_refusal(survey, members)
-    return (blocker.text, str(blocker.hint)) if blocker else ("", "")
+    return (blocker.text, Hint(blocker.hint).text) if blocker else ("", "")
 
 
 def _hazard_hint(member: MemberEvidence, config: MemberConfig, hazard: Hazard) -> str | Hint:
     host, remedy = member.host, hazard.advice
     if fix := _unforce(member, config, hazard):
         return fix
-    commands = [command if command.args else replace(command, host=host) for command in remedy.commands]
-    return Hint.of(f"on {host}, {remedy.text} ({hazard.where}), then rerun the command", commands)
+    remedy = remedy.edited(command=lambda command: command if command.args else replace(command, host=host))
+    return Hint(f"on {host}, ", remedy, f" ({hazard.where}), then rerun the command")
 
 
 def _unforce(member: MemberEvidence, config: MemberConfig, hazard: Hazard) -> str | Hint:

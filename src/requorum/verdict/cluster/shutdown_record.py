@@ -206,7 +206,7 @@ def findings(survey: Survey) -> Iterator[Finding]:
                 if member.known_live:
                     text += "; if the change was intentional, run `requorum startup --force` to accept it"
                 yield Finding(code="shutdown-mismatch", level="danger", subject=member.name, text=text)
-        if text := str(swapped_disks_hint(survey)):
+        if text := Hint(swapped_disks_hint(survey)).text:  # the refusal of `startup` has the command
             yield Finding(code="disks-swapped", level="warning", subject="cluster", text=text)
         if accept_short_wals(survey) != survey:
             text = (

@@ -101,7 +101,7 @@ def _copy_archive(
         count, errors = replication.copy_archive(sources, history, bases, destination)
     except StoreError as err:
         count, errors = 0, [err]
-    problems = ["; ".join(filter(None, [err.message, err.hint])) for err in errors[:3]]
+    problems = [err.with_advice.text for err in errors[:3]]
     latest = next(backup for backup in selected if backup.usable)
     span = history.span_after(latest)
     if span and not any(history.span_after(base) is span for base in bases):

@@ -9,6 +9,7 @@ from pathlib import Path
 from typing import TYPE_CHECKING
 
 from requorum.base.errors import Refused, RequorumError, UsageError
+from requorum.base.messages.hint import Hint, join_hints
 from requorum.base.messages.phrases import join_names
 from requorum.base.messages.reasons import Reason, add_warnings, reasons_of
 from requorum.etcd.mvcc.dbfile import DbFacts
@@ -303,7 +304,7 @@ class _Attempt:
                     snapshot.path, manifest, self._access, "spool", host_copy=copy
                 )
         except RequorumError as err:
-            text = "; ".join(filter(None, [f"the backup is not verified: {err.message}", err.hint]))
+            text = "the backup is not verified: " + err.with_advice
             self._warnings.append(Reason(code="snapshot-not-verified", text=text))
         self._warnings += encryption_keys.check_hosts(keys.result(), self._access)
         return replace(manifest, encryption_keys=keys.result()), verification
@@ -320,8 +321,8 @@ class _Attempt:
     def _store_warnings(self, uploads: Sequence[BackupUpload]) -> Iterator[Reason]:
         for upload in uploads:
             if upload.error:
-                text = "; ".join(filter(None, [upload.error.message, upload.error.hint]))
-                yield Reason(code="backup-not-stored", subject=upload.store, text=text)
+                failure = join_hints((upload.error.message, upload.error.advice))
+                yield Reason(code="backup-not-stored", subject=upload.store, text=failure)
             elif any(store.url == upload.store for store in self._unread):
                 text = f"{upload.store} denies reads, so it was not checked for another cluster's backups"
                 yield Reason(code="store-not-checked", subject=upload.store, text=text)
@@ -408,10 +409,8 @@ def _prune(
     pruned = parallel_map(
         lambda pair: prune_store(pair[0], report.cluster, pair[1], ours=report.manifest, keep_archive=keep_archive), due
     )
-    warnings = [
-        Reason(code="backups-not-pruned", subject=result.store, text=text)
-        for result in pruned
-        for text in ("; ".join(filter(None, [result.problem, result.hint])), *result.warnings)
-        if text
-    ]
+    warnings = []
+    for result in pruned:
+        texts = [join_hints((result.problem, result.advice)), *map(Hint, result.warnings)]
+        warnings += [Reason(code="backups-not-pruned", subject=result.store, text=text) for text in texts if text]
     return add_warnings(replace(report, pruned=tuple(pruned)), *warnings)

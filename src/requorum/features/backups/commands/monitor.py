@@ -59,7 +59,7 @@ def _encryption_problem(settings: BackupSettings) -> str:
 
             packing.require_encryptable(settings.recipients, secrets=settings.include_secrets)
     except UsageError as err:
-        return f"{err.message}; {err.hint}"
+        return err.with_advice.text
     return ""
 
 

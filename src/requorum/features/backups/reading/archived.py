@@ -133,7 +133,7 @@ def unpack(
     except ValueError as err:
         problem = f"a shipment in {series.key('')} cannot be used: {err}"
     except StoreError as err:
-        raise CannotUnpack("store-failed", err.message, err.hint or "repair the store") from err
+        raise CannotUnpack("store-failed", err.message, err.advice.text or "repair the store") from err
     found = Archived(
         after=after,
         last=max(log.last, after),

@@ -24,7 +24,7 @@ def not_run(records: Records, task: Task, err: RequorumError) -> ClusterResult:
     if err.code == "management-cluster":
         result = replace(result, next_args=("recover",))
     if _is_midway(results.load(records, task.operation, task.cluster.name)):
-        return results.bounded(replace(results.crashed(task, err.message), hint=err.hint))
+        return results.bounded(replace(results.crashed(task, err.message), hint=err.advice.text))
     return results.store(records, result)
 
 

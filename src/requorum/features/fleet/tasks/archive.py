@@ -90,9 +90,10 @@ def _result(task: Task, reports: Collection[BackupArchive]) -> ClusterResult:
     done = [f"archived {format_count(it.entries, 'entry', 'entries')} in {it.store}" for it in stores if not it.error]
     result = results.of_task(task, "ok", errors.DONE, "; ".join([*problems[:1], *done]), details=tuple(problems))
     error = next(iter(failures.values()), None)
+    hint = error.advice.text if error else ""
     if error and not done:
         state = results.error_state(error.exit_code)
-        return replace(result, state=state, exit_code=error.exit_code, code=error.code, hint=error.hint, succeeded="")
+        return replace(result, state=state, exit_code=error.exit_code, code=error.code, hint=hint, succeeded="")
     if problems:
-        return replace(result, state="warning", exit_code=errors.DONE_WITH_WARNINGS, hint=error.hint if error else "")
+        return replace(result, state="warning", exit_code=errors.DONE_WITH_WARNINGS, hint=hint)
     return result

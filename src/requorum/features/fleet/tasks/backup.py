@@ -73,7 +73,7 @@ def _result(task: Task, report: BackupCreate) -> ClusterResult:
         details += [f"{report.id} was stored, and is marked as damaged"] if report.id else []
         state = results.error_state(error.exit_code)
         return results.of_task(
-            task, state, error.exit_code, error.message, code=error.code, hint=error.hint, details=tuple(details)
+            task, state, error.exit_code, error.message, code=error.code, hint=error.advice.text, details=tuple(details)
         )
     if report.state == "skipped":
         return results.of_task(task, "ok", errors.DONE, "no backup is due", details=tuple(details))

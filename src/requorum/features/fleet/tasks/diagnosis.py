@@ -69,7 +69,7 @@ def problems(findings: Sequence[Finding]) -> tuple[str, ...]:
 
 def with_cause(result: ClusterResult, cause: Cause | None) -> ClusterResult:
     """Add the cause's code. A cause that the operator must fix also begins the summary, and its fix is the hint."""
-    if cause is None or not cause.fix:
+    if cause is None or not cause.advice:
         return replace(result, cause=cause.code if cause else "")
     hint = "; ".join(filter(None, [cause.advice.text, result.hint]))
     return replace(result, cause=cause.code, summary=f"{cause.subject}: {cause.text}; {result.summary}", hint=hint)

@@ -6,7 +6,7 @@ from dataclasses import dataclass, replace
 
 from requorum.base import errors
 from requorum.base.errors import RequorumError
-from requorum.base.messages.hint import Hint
+from requorum.base.messages.hint import Hint, join_hints
 from requorum.base.messages.reasons import reasons_of
 from requorum.base.messages.suggestion import Need, suggest
 from requorum.features.fleet import plans, results
@@ -83,9 +83,7 @@ def _failure(task: Task, saved: SavedPlan, journal: Journal, err: RequorumError)
         return result
     if not isinstance(err, errors.Refused):
         advice = "the next command also resumes the run" if isinstance(err, errors.StoppedMidway) else ""
-        return replace(
-            result, hint="; ".join(filter(None, [err.hint, advice])), next_args=saved.command(task.cluster.name)
-        )
+        return replace(result, hint=join_hints((err.advice, advice)).text, next_args=saved.command(task.cluster.name))
     if err.code in MISSING_INPUT_CODES:
         if saved.proposal.needs_key and err.code == "backup-not-unpacked":
             return replace(result, down=True, next_args=saved.command(task.cluster.name), next_needs="key")

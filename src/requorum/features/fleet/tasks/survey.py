@@ -39,7 +39,7 @@ def run(
         exit_code,
         diagnosis.headline(judged),
         details=details,
-        hint=verdict.refusal_hint,
+        hint=verdict.advice.text,
         succeeded=results.now(),
         verdict=verdict.kind,
         down=diagnosis.is_down(judged),

@@ -147,7 +147,7 @@ def check_cluster(
                 )
             )
     except RequorumError as err:
-        text = f"the nodes cannot be cordoned: {err.message}" + (f" ({err.hint})" if err.hint else "")
+        text = "the nodes cannot be cordoned: " + err.with_advice
         objections.append(Reason(code="nodes-not-cordoned", text=text))
         return objections, warnings, False
     return objections, warnings, kubectl is not None

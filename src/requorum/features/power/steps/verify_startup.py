@@ -41,8 +41,8 @@ def do(context: Context, _: None) -> StartupCheck:
         proof = prove.verify_cluster(members, context.min_revision, context.down_reason, quiet=False)
     except Denied as err:
         cordoned = ", and no node was uncordoned" if context.plan.power.cordoned else ""
-        text = f"the members' data was not compared{cordoned}: {err.message}. Rerun `requorum startup` and {err.hint}"
-        return add_warnings(StartupCheck(), Reason(code="members-not-compared", text=text))
+        text = f"the members' data was not compared{cordoned}: {err.message}. Rerun `requorum startup` and "
+        return add_warnings(StartupCheck(), Reason(code="members-not-compared", text=text + err.advice))
     voters = {row.member for row in proof.rows if not row.learner}
     voter = next(member for member in members if member.name in voters)
     matches = record is not None and _matches_record(voter, proof, record)

@@ -33,7 +33,7 @@ def after_futile_command(now: Situation, run: Run) -> Action:
         return Ask(
             command=run.command.with_options("--etcd-dir", "DIR").with_blank("DIR"),
             topic="binaries",
-            note=f"{failure.message}; {failure.hint}",
+            note=failure.with_advice.text,
             question="A directory with these etcd binaries on this machine (Enter to stop)",
             replies={},
             refusal=failure,

@@ -172,7 +172,7 @@ def _chosen_repair_explains(now: Situation, failing: model.Finding) -> bool:
 def etcd_would_stay_down_after_a_boot(now: Situation) -> Action | None:
     """Have a unit enabled or a restart policy set. A recovery works without that, but the next boot undoes it."""
     cause = now.verdict.cause
-    if cause is None or not cause.fix or now.answers.has("boot"):
+    if cause is None or not cause.advice or now.answers.has("boot"):
         return None
     if cause.code != "stopped" and not any(map(obstacles.has_disabled_daemon, now.survey.members)):
         return None
@@ -217,7 +217,7 @@ def no_data_is_usable(now: Situation) -> Action | None:
     command = survey_again(now, "repair")
     if verdict.kind == model.NOTHING or verdict.sources:
         command = suggest("recover", *now.choices.args, "--snapshot", "FILE", needs="snapshot")
-    if verdict.cause and verdict.cause.fix and not now.answers.has("start"):
+    if verdict.cause and verdict.cause.advice and not now.answers.has("start"):
         way = Way(word="backup", effect="recover from a backup instead", answers=now.answers.settle("start"))
         return replace(fix_by_hand(now, remedy=verdict.cause.advice, command=command), ways=(way,), refusal=refusal)
     return Ask(command=command, topic="backup", question=_BACKUP_QUESTION, replies={}, refusal=refusal)

@@ -97,7 +97,7 @@ def _keys_in_kit(path: Path, ask: Callable[[str], str] | None) -> Keys:
     try:
         kit = kit_file.load(path, ask)
     except UsageError as err:
-        raise CannotUnpack("wrong-identity", err.message, err.hint) from None
+        raise CannotUnpack("wrong-identity", err.message, err.advice.text) from None
     return Keys([*map(pyrage.x25519.Identity.from_str, kit.identities)])
 
 

@@ -8,7 +8,7 @@ from dataclasses import replace
 from pathlib import Path
 
 from requorum.base.errors import RequorumError, UsageError
-from requorum.base.messages.hint import Hint
+from requorum.base.messages.hint import Hint, join_hints
 from requorum.base.messages.reasons import Reason, add_warnings, with_warnings
 from requorum.base.shell import shellwords
 from requorum.features.backups import packing
@@ -157,7 +157,7 @@ def _on_each(inventory: Inventory, chosen: Sequence[Machine], action: Callable[[
         except RequorumError as err:
             errors.append(err)
             timer = Timer(machine=machine.name, unit=Paths(inventory.backup_name).timer.name, state="unknown")
-            text = "; ".join(filter(None, (err.message, err.changed, err.hint)))
+            text = join_hints((err.message, err.changed, err.advice))
             problems = [Reason(code="machine-failed", text=text)]
         timers.append(timer)
         warnings += problems
@@ -196,12 +196,8 @@ def _test_all(plans: Sequence[Installation]) -> list[Installation]:
     for wanted in plans:
         with contextlib.suppress(RequorumError, OSError):
             program.remove_unused(wanted.machine, wanted.job.paths)
-    hints = [
-        *dict.fromkeys(hint for err in failures for hint in err.advice.text.split("; ") if hint),
-        "then repeat the command",
-    ]
+    hint = _joined([*(err.advice for err in failures), "then repeat the command"])
     message = "; ".join(err.message for err in failures)
-    hint = Hint.of("; ".join(hints), [command for err in failures for command in err.advice.commands])
     raise RequorumError(message, code=failures[0].code, changed="no timer was changed", hint=hint)
 
 
@@ -377,13 +373,10 @@ def probe_stores(wanted: Installation) -> Installation:
         # Without a report, the command's last lines are all that is known.
         reasons = [store.problem for store in failed] or output.splitlines()[-3:] or [failure]
         raise RequorumError(
-            f"a timer on {machine.name} could not write its backups as {trial.job.user}: {_joined(reasons)}",
+            f"a timer on {machine.name} could not write its backups as {trial.job.user}: {_joined(reasons).text}",
             code="store-failed",
             changed="no timer was changed",
-            hint=Hint.of(
-                _joined([*(store.advice.text for store in failed), *_advice(wanted, variables)]),
-                [command for store in failed for command in store.advice.commands],
-            ),
+            hint=_joined([*(store.advice for store in failed), *_advice(wanted, variables)]),
         )
     texts = dict.fromkeys(text[:_MAX_TEXT] for report in reports for text in report.warnings)
     warnings = [Reason(code="store-test-warned", text=f"{machine.name}: {text}") for text in texts]
@@ -391,8 +384,10 @@ def probe_stores(wanted: Installation) -> Installation:
     return replace(wanted, problems=(*wanted.problems, *warnings), notes=notes)
 
 
-def _joined(texts: list[str]) -> str:
-    return "; ".join(dict.fromkeys(text.removeprefix("error: ")[:_MAX_TEXT] for text in texts if text))
+def _joined(texts: Sequence[str | Hint]) -> Hint:
+    """Join what several machines or stores report, and state each part once."""
+    bounded = join_hints(Hint(text).edited(lambda it: it.removeprefix("error: ")[:_MAX_TEXT]) for text in texts)
+    return bounded.edited(lambda text: "; ".join(dict.fromkeys(text.split("; "))))
 
 
 def _advice(wanted: Installation, variables: str) -> Iterator[str]:
