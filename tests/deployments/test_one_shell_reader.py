@@ -206,7 +206,7 @@ def test_random_words_are_read_as_sh_runs_them():
     assert accepted > 100
 
 
-def test_only_the_tracer_interprets_a_scripts_grammar():
+def test_only_the_interpreter_reads_a_scripts_grammar():
     root = Path(requorum.__file__).parent
     callers = [path.name for path in root.rglob("*.py") if "syntax.parse(" in path.read_text()]
-    assert callers == ["tracing.py"]
+    assert callers == ["interpreter.py"]

@@ -1,5 +1,7 @@
 """Expand shell words. Any part that only running the script would show becomes :data:`UNKNOWN`."""
 
+from __future__ import annotations
+
 import fnmatch
 import re
 from collections.abc import Callable, Iterator
@@ -58,7 +60,7 @@ class State:
     output: str | None = None
     leaving: Literal["", "return", "break"] = ""
 
-    def copy(self) -> "State":
+    def copy(self) -> State:
         """Return an independent copy."""
         return replace(
             self,

@@ -1,9 +1,10 @@
-"""Parse the part of the sh and bash grammar that start scripts use. Words keep their quotes."""
+"""Parse the part of the sh and bash grammar that start scripts use. Words keep their quotes. Runs on the hosts too."""
 
 from __future__ import annotations
 
 from collections import deque
 from dataclasses import dataclass
+from typing import Tuple, Union
 
 from requorum.base.shell.words import OPERATOR, REDIRECT, Opaque, tokens
 
@@ -58,8 +59,8 @@ class Function:
     body: Block
 
 
-Node = Simple | Branch | Loop | Case | Subshell | Function
-Block = tuple[Node, ...]
+Node = Union[Simple, Branch, Loop, Case, Subshell, Function]
+Block = Tuple[Node, ...]
 _TRUE, _FALSE = (Simple(("true",)),), (Simple(("false",)),)
 
 
@@ -133,27 +134,29 @@ class _Parser:
         return (*self._simple(), *block) if REDIRECT.fullmatch(self._peek()) else block
 
     def _compound(self, keyword: str) -> Block:
-        match keyword:
-            case "if":
-                return self._if()
-            case "for":
-                variable = self._take()
-                if self._accept("in"):
-                    self._words_until(";", "\n")
-                self._peek_command()
-                self._expect("do")
-                return (Loop(self.block_until("done"), variable),)
-            case "case":
-                return self._case()
-            case "{":
-                return self.block_until("}")
-            case "(":
-                return (Subshell(self.block_until(")")),)
-            case "[[":
-                return (Simple(("[[", *self._words_until("]]"), "]]")),)
-            case "function":
-                return self._function(self._take())
+        if keyword == "if":
+            return self._if()
+        if keyword == "for":
+            return self._for()
+        if keyword == "case":
+            return self._case()
+        if keyword == "{":
+            return self.block_until("}")
+        if keyword == "(":
+            return (Subshell(self.block_until(")")),)
+        if keyword == "[[":
+            return (Simple(("[[", *self._words_until("]]"), "]]")),)
+        if keyword == "function":
+            return self._function(self._take())
         return (Loop((*self.block_until("do"), *self.block_until("done"))),)
+
+    def _for(self) -> Block:
+        variable = self._take()
+        if self._accept("in"):
+            self._words_until(";", "\n")
+        self._peek_command()
+        self._expect("do")
+        return (Loop(self.block_until("done"), variable),)
 
     def _if(self) -> Block:
         condition, then = self.block_until("then"), self._block()

@@ -6,9 +6,7 @@ files that the command can see.
 Invariants:
 
 - No wrapper, and no program that a wrapper chooses, is run.
-- If the result of a condition is unknown, both branches are followed. A setting is known only if it has the same value
-  on every path that starts etcd.
-- A statement that could set any variable, such as ``eval`` of computed text, raises Opaque.
+- A setting is known only if it has the same value on every path that starts etcd.
 """
 
 import os
@@ -17,26 +15,23 @@ from collections.abc import Callable, Iterable, Mapping, Sequence
 from dataclasses import dataclass, replace
 from typing import Any, Protocol
 
-from requorum.base.shell import syntax
 from requorum.base.shell.expansion import UNKNOWN, Expander, State
-from requorum.base.shell.syntax import Block, Branch, Case, Function, Loop, Node, Simple, Subshell
-from requorum.base.shell.words import SHELLS, Opaque, tokens
+from requorum.base.shell.interpreter import TOO_COMPLEX, Interpreter, apply_options
+from requorum.base.shell.syntax import Simple
+from requorum.base.shell.words import SHELLS, Opaque
 from requorum.deployments import settings
 from requorum.deployments.wrappers import programs
 from requorum.hosts.connection import Connection
 from requorum.hosts.system import commands
 
-_ASSIGNMENT = re.compile(r"([A-Za-z_]\w*)(\[[^]]*\])?(\+?)=(.*)", re.DOTALL)
-_DECLARATIONS = ("export", "readonly", "local", "declare", "typeset")
 _WRITERS = ("cp", "mv", "ln", "install", "tee", "sed", "curl", "wget")
 _MOVERS = ("rm", "rmdir", "unlink", "mv", "cp", "ln", "rsync", "tar", "find", "mount", "etcdutl")
 """The programs with which scripts remove or replace a directory's files."""
-_MAX_STEPS, _MAX_PATHS, _MAX_READS = 20_000, 128, 64
+_MAX_READS = 64
 _JOIN_FILE = "new_member_envs"
 """The name under which many charts keep the output of ``etcdctl member add``. Its other variables are the member's own."""
 _JOIN_VARIABLES = 'ETCD_INITIAL_CLUSTER="$RANDOM"; ETCD_INITIAL_CLUSTER_STATE=existing'
 _OWN_URLS = "initial-advertise-peer-urls"
-_TOO_COMPLEX = "the script is too complex to follow"
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -80,7 +75,7 @@ class System(Protocol):
     def predict_test(self, host: Any, words: Sequence[str], /) -> bool | None: ...
 
 
-class Tracer:
+class Tracer(Interpreter):
     """The reading of one start command. ``host`` is None for a system that needs none.
 
     - ``scripts``: the text of each script and sourced file that was read, also after a failure
@@ -97,10 +92,11 @@ class Tracer:
         *,
         has_hidden_variables: bool = False,
     ) -> None:
+        super().__init__()
         self._host, self._system, self._goal = host, system, goal
         self._has_hidden_variables = has_hidden_variables
         self._starts: list[Start] = []
-        self._steps = self._reads = 0
+        self._reads = 0
         self._follows_paths = False
         self.scripts: dict[str, str] = {}
         self.written: set[str] = set()
@@ -126,7 +122,7 @@ class Tracer:
                 self._follows_paths = True
                 self._program(list(words), state, final=True)
         except RecursionError as err:
-            raise Opaque(_TOO_COMPLEX) from err
+            raise Opaque(TOO_COMPLEX) from err
         return self._starts
 
     def require_untouched(self, paths: Iterable[str]) -> None:
@@ -143,7 +139,7 @@ class Tracer:
     def _read(self, path: str) -> str:
         self._reads += 1
         if self._reads > _MAX_READS:
-            raise Opaque(_TOO_COMPLEX)
+            raise Opaque(TOO_COMPLEX)
         if os.path.basename(path) == _JOIN_FILE:
             return _JOIN_VARIABLES
         if path in self.written:
@@ -204,7 +200,7 @@ class Tracer:
         inherited = {"PATH": commands.PATH, **parent.environment}
         state = replace(parent.copy(), functions={}, exports_all=False, output=None)
         state.variables = {name: (value,) for name, value in inherited.items()}
-        options, words = _apply_options(words, state)
+        options, words = apply_options(words, state)
         reads_profile = "l" in options or "BASH_ENV" in inherited
         if not words or (reads_profile and not self._goal.allows_profile):
             raise Opaque("the shell reads a profile or its standard input")
@@ -215,117 +211,23 @@ class Tracer:
         else:
             state.file, state.arguments = programs.absolute(words[0], state), tuple(words)
             text = self._read(state.file)
-        self._block(syntax.parse(text), [state])
-
-    def _block(self, block: Block, states: list[State]) -> list[State]:
-        """Return the states in which a block can end. A path that exits has none."""
-        for node in block:
-            states = _unique(
-                after for state in states for after in ([state] if state.leaving else self._node(node, state.copy()))
-            )
-        return states
-
-    def _node(self, node: Node, state: State) -> list[State]:
-        self._steps += 1
-        if self._steps > _MAX_STEPS:
-            raise Opaque(_TOO_COMPLEX)
-        match node:
-            case Simple():
-                return self._simple(node, state)
-            case Branch():
-                tested = self._block(node.condition, [state])
-                return [
-                    *self._block(node.then, [one for one in tested if one.succeeded is not False]),
-                    *self._block(node.otherwise, [one for one in tested if one.succeeded is not True]),
-                ]
-            case Loop():
-                return self._loop(node, state)
-            case Case():
-                return self._case(node, state)
-            case Subshell():
-                self._block(node.body, [replace(state, output=None)])
-                state.succeeded, state.output = None, None if state.output is None else UNKNOWN
-            case Function():
-                state.functions[node.name] = node.body
-        return [state]
-
-    def _loop(self, loop: Loop, state: State) -> list[State]:
-        """Follow a loop for any number of rounds, by forgetting each variable that a round changes."""
-        if loop.variable:
-            state.assign(loop.variable, UNKNOWN)
-        state.succeeded, state.output = None, None if state.output is None else UNKNOWN
-        while True:
-            before, ends = state.copy(), self._block(loop.body, [state])
-            for end in ends:
-                if (end.arguments, end.directory) != (state.arguments, state.directory):
-                    raise Opaque("the script changes its arguments or directory in a loop")
-                for name, values in end.variables.items():
-                    if values != before.variables.get(name) or name in end.exported - before.exported:
-                        state.assign(name, UNKNOWN, export=name in end.exported)
-            if state == before:
-                return [state, *(end for end in ends if end.leaving == "return")]
-
-    def _case(self, case: Case, state: State) -> list[State]:
-        expander = Expander(state, self._substitute)
-        ends: list[State] = []
-        word = expander.text(case.word)
-        for patterns, body in case.arms:
-            texts = [expander.text(pattern) for pattern in patterns]
-            if "*" in patterns or (word in texts and UNKNOWN not in word):
-                return [*ends, *self._block(body, [state])]
-            if set("".join([word, *texts])) & {UNKNOWN, *"*?["}:
-                ends += self._block(body, [state])
-        return [*ends, state]
-
-    def _substitute(self, text: str, state: State) -> str:
-        outputs = {end.output or "" for end in self._block(syntax.parse(text), [replace(state, output="")])}
-        return (outputs.pop().rstrip("\n") or UNKNOWN) if len(outputs) == 1 else UNKNOWN
-
-    def _assign(self, word: str, state: State, *, export: bool) -> None:
-        match, expander = _ASSIGNMENT.fullmatch(word), Expander(state, self._substitute)
-        assert match
-        name, index, appends, value = match.groups()
-        old = state.variables.get(name, ()) if appends else ()
-        if index:
-            values = [UNKNOWN]
-        elif value.startswith("("):
-            items = [item for item in tokens(value[1:-1]) if item != "\n"]
-            values = [*old, *(text for item in items for text in expander.fields(item))]
-        else:
-            values = ["".join(old[:1]) + expander.text(value), *old[1:]]
-        state.assign(name, *values, export=export)
+        self._block(self._parse(text), [state])
 
     def _simple(self, node: Simple, state: State) -> list[State]:
-        expander, raw, assignments = Expander(state, self._substitute), list(node.words), []
+        expander = Expander(state, self._substitute)
         self.written.update(programs.absolute(expander.text(word), state) for word in node.outputs)
         self.written.discard(UNKNOWN)
-        while raw and _ASSIGNMENT.fullmatch(raw[0]):
-            assignments.append(raw.pop(0))
-        previous, state.succeeded = state.succeeded, None
-        if raw and raw[0] in _DECLARATIONS:
-            self._declare(raw, state)
-            return [state]
-        splits = raw[:1] != ["[["]
-        words = [text for word in raw for text in (expander.fields(word) if splits else [expander.text(word)])]
-        child = state.copy() if words else state
-        for word in assignments:
-            self._assign(word, child, export=bool(words))
-        if not words:
-            return [state]
-        if words[0] in (".", "source", "eval", *state.functions):
-            if assignments:
-                raise Opaque(f"the script sets a variable only for {words[0]}")
-            return self._call(words, state)
-        if words[0] == "exec" and words[1:]:
-            self._program(words[3:] if words[1] == "-a" else words[1:], child, final=True)
-            return []
-        if words[0] == "exit":
-            return []
-        if words[0] == "return":
-            state.leaving, state.succeeded = "return", {"0": True, "1": False}.get(words[1]) if words[1:] else previous
-        elif not self._builtin(words, state):
-            self._external(words, state, child)
-        return [state]
+        return super()._simple(node, state)
+
+    def _absolute(self, path: str, state: State) -> str:
+        return programs.absolute(path, state)
+
+    def _test(self, operands: list[str]) -> bool | None:
+        is_generated = self.written.intersection(operands)
+        return None if is_generated else self._system.predict_test(self._host, operands)
+
+    def _exec(self, words: list[str], state: State) -> None:
+        self._program(words, state, final=True)
 
     def _external(self, words: list[str], state: State, child: State) -> None:
         if os.path.basename(words[0]) in _WRITERS:
@@ -337,107 +239,12 @@ class Tracer:
         else:
             state.output += self._system.predict_output(self._host, words, state)
 
-    def _declare(self, raw: list[str], state: State) -> None:
-        options = "".join(word[1:] for word in raw if word.startswith("-"))
-        if set(options) - set("xrag"):
-            raise Opaque(f"these options of {raw[0]} are not supported")
-        export = raw[0] == "export" or "x" in options
-        for word in (word for word in raw[1:] if not word.startswith("-")):
-            match = _ASSIGNMENT.fullmatch(word)
-            name = match[1] if match else word
-            if not name.isidentifier():
-                raise Opaque("the script computes which variables to set")
-            if raw[0] not in ("export", "readonly") and "g" not in options:
-                state.shadowed.setdefault(name, state.variables.get(name, ()))
-            if match:
-                self._assign(word, state, export=export)
-            elif export:
-                state.exported |= {name}
-            elif raw[0] == "local":
-                state.variables[name] = ()
-
-    def _call(self, words: list[str], state: State) -> list[State]:
-        """Follow a function call, an ``eval`` or a sourced file."""
-        if words[0] in state.functions:
-            inner = replace(state, arguments=(state.arguments[0], *words[1:]), shadowed={})
-            return [
-                replace(
-                    end,
-                    arguments=state.arguments,
-                    variables=end.variables | end.shadowed,
-                    shadowed=state.shadowed,
-                    leaving="",
-                )
-                for end in self._block(state.functions[words[0]], [inner])
-            ]
-        if UNKNOWN in "".join(words) or (words[0] != "eval" and len(words) != 2):
-            raise Opaque("the script runs or reads text that it computes")
-        if words[0] == "eval":
-            return self._block(syntax.parse(" ".join(words[1:])), [state])
-        path = programs.absolute(words[1], state)
-        ends = self._block(syntax.parse(self._read(path)), [replace(state, file=path)])
-        return [replace(end, file=state.file, leaving="") for end in ends]
-
-    def _builtin(self, words: list[str], state: State) -> bool:
-        """Apply a shell builtin to ``state``. Return False if the command is not one that changes the state."""
-        match words:
-            case ["true" | "false" | ":" as name, *_]:
-                state.succeeded = name != "false"
-            case ["test", *operands] | ["[" | "[[", *operands, _]:
-                is_generated = self.written.intersection(operands)
-                state.succeeded = None if is_generated else self._system.predict_test(self._host, operands)
-            case ["break" | "continue", *_]:
-                state.leaving = "break"
-            case ["cd" | "pushd" | "popd", *operands]:
-                target = operands[-1] if operands and operands[0] not in ("-", "-P") else UNKNOWN
-                state.directory, state.succeeded = programs.absolute(target, state), True
-            case ["set", *operands]:
-                if (rest := _apply_options(operands, state)[1]) or "--" in operands:
-                    state.arguments = (state.arguments[0], *rest)
-            case ["shift", *operands]:
-                count = "".join(operands) or "1"
-                kept = state.arguments[1 + int(count) :] if re.fullmatch("[0-9]", count) else (UNKNOWN,)
-                state.arguments = (state.arguments[0], *kept)
-            case ["unset", *names]:
-                if UNKNOWN in "".join(names):
-                    raise Opaque("the script computes which variables to unset")
-                state.variables.update(dict.fromkeys(names, ()))
-                state.exported -= set(names)
-            case ["read" | "mapfile" | "readarray" | "getopts" | "let", *names] | ["printf", "-v", *names]:
-                for name in re.findall(r"[A-Za-z_]\w*", " ".join(names)):
-                    state.assign(name, UNKNOWN)
-            case _:
-                return False
-        return True
-
 
 def _known_parent(path: str, state: State) -> str:
     """Return a path, or the directory above its computed part, as in ``/data/*``. It is unknown if there is none."""
     if UNKNOWN in path:
         path = os.path.dirname(path.partition(UNKNOWN)[0]) or UNKNOWN
     return programs.absolute(path, state)
-
-
-def _apply_options(words: Sequence[str], state: State) -> tuple[str, list[str]]:
-    """Apply the options of ``set`` or of a shell. Return their letters, and the remaining arguments."""
-    letters, rest = "", list(words)
-    while rest and rest[0].startswith(("-", "+")) and (word := rest.pop(0)) != "--":
-        short = {"--login": "l"}.get(word, "") if word.startswith("--") else word[1:]
-        named = rest.pop(0) if "o" in short and rest else ""
-        if "a" in short or named == "allexport":
-            state.exports_all = word.startswith("-")
-        letters += short
-    return letters, rest
-
-
-def _unique(states: Iterable[State]) -> list[State]:
-    unique: list[State] = []
-    for state in states:
-        if state not in unique:
-            unique.append(state)
-        if len(unique) > _MAX_PATHS:
-            raise Opaque(_TOO_COMPLEX)
-    return unique
 
 
 def _common(starts: Sequence[Start]) -> Start:
