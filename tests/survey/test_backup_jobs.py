@@ -10,7 +10,7 @@ import pytest
 from requorum.survey.evidence.leftovers import BackupJob, Leftovers, SearchedPlace
 from requorum.survey.evidence.model import Unknown
 from requorum.survey.readers import backup_jobs
-from requorum.survey.readers.backup_scripts import Trace
+from requorum.survey.readers.backup_scripts import find_targets
 from requorum.verdict.decide import decide
 from tests.helpers.evidence import member, survey
 
@@ -31,6 +31,11 @@ SCRIPTS = {
     'etcdctl snapshot save "$(pick-directory)/s.db"': [""],
     'run(["etcdctl", "snapshot", "save", path])': [""],
     "# etcdctl snapshot save /b/s.db\netcdctl defrag": [],
+    'save() { etcdctl snapshot save "$1/s.db"; }\nsave /b': ["/b/s.db*"],
+    'if [ "$(date +%u)" = 7 ]; then D=/w; else D=/d; fi\netcdctl snapshot save $D/s.db': ["/w/s.db*", "/d/s.db*"],
+    "out=$(etcdctl snapshot save /b/s.db 2>&1) || exit": ["/b/s.db*"],
+    '. "$(dirname "$0")/settings"\neval "$ETCDCTL snapshot save \'$WHERE/s.db\'"': ["/my backups/s.db*"],
+    "HOME=/h\nIFS=,\netcdctl snapshot save ~/s.db": ["/h/s.db*"],
     "consul snapshot save /b/not-etcd.snap": [],
 }
 
@@ -95,9 +100,8 @@ def test_a_file_that_anyone_could_have_written_is_only_reported(tmp_path):
 def test_garbled_scripts_give_bounded_results():
     draw, text = random.Random(1), "\n".join([*SCRIPTS, "A=$A$A$A$A-" * 9])
     for _ in range(300):
-        trace = Trace(directory="/nowhere", variables={})
-        trace.read("".join(text[start : start + draw.randrange(60)] for start in draw.sample(range(len(text)), 20)))
-        assert all(0 < len(target) < 20_000 for target in trace.targets)
+        script = "".join(text[start : start + draw.randrange(60)] for start in draw.sample(range(len(text)), 20))
+        assert all(0 < len(target) < 20_000 for target in find_targets(script, "/nowhere"))
 
 
 @pytest.mark.parametrize(("skipped", "rule"), [("", "nothing-usable"), ("it hangs", "leftovers-not-read")])

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import fnmatch
 import re
-from collections.abc import Callable, Iterator
+from collections.abc import Callable, Iterable, Iterator
 from dataclasses import dataclass, field, replace
 from typing import Literal
 
@@ -42,6 +42,8 @@ class State:
     - ``output``: the text printed so far inside a command substitution, or None outside of one
     - ``leaving``: the statement that makes the shell skip the following commands
     - ``has_hidden_variables``: whether an image or a profile may have set variables that are not in ``variables``
+    - ``guesses``: whether a likely value is better than none, so that ``${NAME:-default}`` takes the default if the
+      variable is unknown. Any variable may then have been set elsewhere.
     - ``shadowed``: the values that the current function's local variables hide
     """
 
@@ -56,6 +58,7 @@ class State:
     user: str = ""
     exports_all: bool = False
     has_hidden_variables: bool = False
+    guesses: bool = False
     succeeded: bool | None = True
     output: str | None = None
     leaving: Literal["", "return", "break"] = ""
@@ -110,37 +113,45 @@ class Expander:
     def _split(self, text: str) -> list[str]:
         separators = (self.state.variables.get("IFS") or (" \t\n",))[0]
         if separators.strip():
-            raise Opaque("the script changes IFS")
+            if not self.state.guesses:
+                raise Opaque("the script changes IFS")
+            separators = " "
         return re.split(f"[{separators}{_BREAK}]", re.sub(r"\{[^{}]*\}", UNKNOWN, text).translate(_MARK_WILDCARDS))
 
     def _pieces(self, word: str, quoted: bool = False) -> Iterator[tuple[str, bool]]:
         """Yield each expanded part of a word, and whether it is quoted."""
         position = 0
+        if not quoted and (word == "~" or word.startswith("~/")):
+            yield "".join(self.state.variables.get("HOME") or UNKNOWN), True
+            position = 1
         while position < len(word):
-            char, end = word[position], position + 1
-            if char == "\\":
-                end += 1
-                escaped = word[position + 1 : end]
-                if escaped != "\n":
-                    yield char + escaped if quoted and escaped not in '$`"\\' else escaped, True
-            elif char in '"`' or (char == "'" and not quoted):
-                end = end_of_group(word, position)
-                inner = word[position + 1 : end - 1]
-                if char == "`":
-                    yield self.substitute(inner, self.state), quoted
-                else:
-                    yield from self._pieces(inner, True) if char == '"' and inner else [(inner, True)]
-            elif word.startswith(("$(", "${") if quoted else ("$(", "${", "$'"), position):
-                end = end_of_group(word, position + 1)
-                yield from self._group(word[position + 1], word[position + 2 : end - 1], quoted)
-            elif _CONTINUED_NAME.match(word, position):
-                yield UNKNOWN, quoted
-            elif char == "$" and (name := _NAME.match(word, end)):
-                end = name.end()
-                yield from self._parameter(name[0], quoted)
-            else:
-                yield UNKNOWN if not quoted and (char == "{" or (char == "~" and not position)) else char, quoted
-            position = end
+            position, pieces = self._piece_at(word, position, quoted)
+            yield from pieces
+
+    def _piece_at(self, word: str, start: int, quoted: bool) -> tuple[int, Iterable[tuple[str, bool]]]:
+        """Expand the character, quotation or substitution at ``start``. Return where it ends, and its parts."""
+        char = word[start]
+        if char == "\\":
+            return start + 2, _escaped(word[start + 1 : start + 2], quoted)
+        if char in '"`' or (char == "'" and not quoted):
+            end = end_of_group(word, start)
+            return end, self._quotation(char, word[start + 1 : end - 1], quoted)
+        if word.startswith(("$(", "${"), start) or (word.startswith("$'", start) and not quoted):
+            end = end_of_group(word, start + 1)
+            return end, self._group(word[start + 1], word[start + 2 : end - 1], quoted)
+        if _CONTINUED_NAME.match(word, start):
+            return start + 1, [(UNKNOWN, quoted)]
+        if char == "$" and (name := _NAME.match(word, start + 1)):
+            return name.end(), self._parameter(name[0], quoted)
+        is_expanded = not quoted and (char == "{" or (char == "~" and start == 0))  # braces, or another user's home
+        return start + 1, [(UNKNOWN if is_expanded else char, quoted)]
+
+    def _quotation(self, quote: str, inner: str, quoted: bool) -> Iterable[tuple[str, bool]]:
+        if quote == "`":
+            return [(self.substitute(inner, self.state), quoted)]
+        if quote == '"' and inner:
+            return self._pieces(inner, True)
+        return [(inner, True)]
 
     def _group(self, opener: str, inner: str, quoted: bool) -> Iterator[tuple[str, bool]]:
         if opener == "{":
@@ -163,7 +174,10 @@ class Expander:
         is_list = "@" in (name, index)
         value = (_BREAK if is_list else " ").join(values if is_list or "*" in (name, index) else values[:1])
         is_set = bool(value if colon else values)
-        if value and not value.strip(UNKNOWN):
+        is_unknown = bool(value) and not value.strip(UNKNOWN)
+        if is_unknown and self.state.guesses and operator in ("-", "="):
+            is_unknown = is_set = False
+        if is_unknown:
             yield UNKNOWN, quoted
         elif operator == ("+" if is_set else "-"):
             yield from [("", quoted), *self._pieces(operand, quoted)]
@@ -189,8 +203,16 @@ class Expander:
             "PWD": (state.directory,),
             "BASH_SOURCE": (state.file,),
         }
-        may_be_set = state.has_hidden_variables or _PRESET.fullmatch(name)
+        may_be_set = state.has_hidden_variables or state.guesses or _PRESET.fullmatch(name)
         return special.get(name, (UNKNOWN,) if may_be_set else ())
+
+
+def _escaped(char: str, quoted: bool) -> list[tuple[str, bool]]:
+    """Return what a backslash and ``char`` stand for. Within double quotes, only a few characters can be escaped."""
+    if char == "\n":
+        return []
+    keeps_backslash = quoted and char not in '$`"\\'
+    return [(f"\\{char}" if keeps_backslash else char, True)]
 
 
 def _with_wildcards(text: str) -> str:

@@ -179,7 +179,8 @@ class Interpreter(ABC):
         if set(options) - set("xrag"):
             raise Opaque(f"these options of {raw[0]} are not supported")
         export = raw[0] == "export" or "x" in options
-        for word in (word for word in raw[1:] if not word.startswith("-")):
+        for operand in (word for word in raw[1:] if not word.startswith("-")):
+            word = re.sub(r"""^(["'])(\w+=)""", r"\2\1", operand)  # export "A=b" is export A="b"
             match = _ASSIGNMENT.fullmatch(word)
             name = match[1] if match else word
             if not name.isidentifier():

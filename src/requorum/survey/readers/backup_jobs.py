@@ -18,7 +18,7 @@ from dataclasses import dataclass
 
 from requorum.hosts.parallel import Task
 from requorum.survey.evidence.leftovers import BackupJob
-from requorum.survey.readers.backup_scripts import Trace, read_text
+from requorum.survey.readers.backup_scripts import find_targets, read_text
 
 MAX_JOBS = 200
 MAX_TARGETS = 8
@@ -64,11 +64,10 @@ def find(data_dir: str, root: str = "/") -> tuple[BackupJob, ...]:
 
 def _places_of(job: _Job, trusted: Collection[int]) -> list[BackupJob]:
     uid, home = _account(job.user)
-    trace = Trace(directory=home, variables={"HOME": home})
-    trace.read(job.script)
+    targets = find_targets(job.script, home)
     # The final wildcard matches a file that the job compresses or rotates afterward.
-    patterns = [f"{path.rstrip('*')}*" for path in trace.targets if re.match(r"/[^*]", path) and path.isprintable()]
-    if trace.targets and not patterns:
+    patterns = [f"{path.rstrip('*')}*" for path in targets if re.match(r"/[^*]", path) and path.isprintable()]
+    if targets and not patterns:
         return [BackupJob(job=job.path, pattern="", skipped="it computes its destination")]
     places = []
     for pattern in [*dict.fromkeys(patterns)][:MAX_TARGETS]:

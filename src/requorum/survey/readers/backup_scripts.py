@@ -1,30 +1,32 @@
 """Work out where a shell command saves etcd snapshots, without running it. Runs on the hosts.
 
-The result only directs a search, and every file that the search finds is then checked. So this reader ignores control
-flow, and turns each value that it cannot know into a wildcard.
+The result only directs a search, and every file that the search finds is then checked. So this reading never gives up.
+It takes every branch, skips a statement that it cannot follow, and turns each value that it cannot know into a wildcard.
 """
 
 from __future__ import annotations
 
+import contextlib
 import os
 import re
 import stat
-from collections.abc import Iterator, Sequence
-from dataclasses import dataclass, field, replace
+from collections.abc import Iterable, Sequence
+from dataclasses import replace
 
-from requorum.base.shell.words import ASSIGNMENT, SHELLS, Opaque, simple_commands, unquote
+from requorum.base.shell.expansion import UNKNOWN, State
+from requorum.base.shell.interpreter import Interpreter
+from requorum.base.shell.syntax import Block, Node, Simple
+from requorum.base.shell.words import SHELLS, Opaque, simple_commands, unquote
 
 MAX_SCRIPT_BYTES = 1 << 16
 MAX_SCRIPTS = 16
 MAX_LINE = 4096
 MAX_NESTING = 4
+MAX_PATHS = 4
+"""The paths that are followed at once. A long script has thousands, and nearly all save to the same place."""
 _PATH = ("/usr/local/sbin", "/usr/local/bin", "/usr/sbin", "/usr/bin")
-_SHELLS = (*SHELLS, ".", "source")
-_KEYWORDS = ("exec", "export", "local", "readonly", "declare", "-r")
 _VALUE_FLAGS = ("--endpoints", "--cacert", "--cert", "--key", "--user", "--password", "--write-out", "-w")
 _SAVES = re.compile(r"^[^#\n]*\bsnapshot\W{1,6}save\b", re.MULTILINE)
-_SUBSTITUTION = re.compile(r"\$\(([^()]*)\)|`([^`]*)`")
-_VARIABLE = re.compile(r"\$(\w+)|\$\{(\w+)(?::?[-=]([^${}]*)|[^${}]*)\}")
 _ARCHIVE = re.compile(r"\.(t?gz|t?xz|t?zstd?|bz2|zip|tar|age|gpg)$")
 
 
@@ -40,114 +42,156 @@ def read_text(path: str) -> str:
     return "" if b"\0" in raw else raw.decode(errors="replace")
 
 
-@dataclass
-class Trace:
-    """A reader of one job's commands.
+def find_targets(script: str, home: str) -> list[str]:
+    """Return the globs of the files that a job writes. One that is not absolute could not be worked out."""
+    search = _Search()
+    with contextlib.suppress(RecursionError):
+        search.follow(script, State(variables={"HOME": (home,)}, exported=frozenset(), directory=home, guesses=True))
+    return [*dict.fromkeys(search.targets)]
 
-    - ``targets``: the globs of the files that the job writes. One that is not absolute could not be worked out.
-    - ``scripts``: the files that were read.
-    """
 
-    directory: str
-    variables: dict[str, str]
-    targets: list[str] = field(default_factory=list)
-    scripts: list[str] = field(default_factory=list)
+class _Search(Interpreter):
+    """The reading of one job. A script that the job runs inherits every variable, as if all were exported."""
 
-    def read(self, text: str, depth: int = 0) -> None:
+    def __init__(self) -> None:
+        super().__init__()
+        self.targets: list[str] = []
+        self._scripts: dict[str, str] = {}
+        self._depth = 0
+
+    def follow(self, text: str, state: State) -> None:
         """Follow the commands in ``text``, and the scripts that they name."""
-        if depth > MAX_NESTING:
+        if self._depth > MAX_NESTING:
             return
-        for words in _commands(text):
-            self._follow(words, depth)
-        if not self.targets and "etcdctl" in text and _SAVES.search(text):
-            self.targets.append("*")  # for example, a Python script
+        self._depth += 1
+        self._block(self._parse(text), [state])
+        if not self.targets and _SAVES.search(text):  # no path leads there, as to a function that only a trap calls
+            self._steps = 0
+            self._block(_line_by_line(text), [state])
+            if not self.targets and "etcdctl" in text:
+                self.targets.append("*")  # for example, a Python script
+        self._depth -= 1
 
-    def _follow(self, raw: list[str], depth: int) -> None:
-        while raw and (raw[0] in _KEYWORDS or ASSIGNMENT.match(raw[0].strip("\"'"))):
-            if assignment := ASSIGNMENT.match(self._expand(raw.pop(0))):
-                self.variables[assignment[1]] = assignment[2]
-        if not raw or raw[0] in ("echo", "printf", "logger"):
+    def _parse(self, text: str) -> Block:
+        try:
+            return super()._parse(text)
+        except (Opaque, RecursionError):
+            return _line_by_line(text)
+
+    def _distinct(self, states: Iterable[State]) -> list[State]:
+        return super()._distinct(replace(state, succeeded=None) for state in states)[:MAX_PATHS]
+
+    def _node(self, node: Node, state: State) -> list[State]:
+        try:
+            return super()._node(node, state) or [state]  # a guess may be what led to an `exit`
+        except Opaque:
+            return [state]
+
+    def _simple(self, node: Simple, state: State) -> list[State]:
+        archives = [path for path in node.outputs if _ARCHIVE.search(unquote(path))]
+        words = node.words[1:] if node.words[:1] == ("eval",) and len(node.words) > 2 else node.words
+        return super()._simple(Simple((*words, *archives)), state)
+
+    def _call(self, words: list[str], state: State) -> list[State]:
+        return super()._call([*map(_as_glob, words)] if words[0] == "eval" else words, state)
+
+    def _read(self, path: str) -> str:
+        if path not in self._scripts and len(self._scripts) < MAX_SCRIPTS:
+            self._scripts[path] = read_text(path)
+        return self._scripts.get(path, "")
+
+    def _absolute(self, path: str, state: State) -> str:
+        return self._glob(path, state).replace("*", UNKNOWN)
+
+    def _test(self, operands: list[str]) -> bool | None:
+        return None  # the job ran on other days, when its tests may have had other results
+
+    def _exec(self, words: list[str], state: State) -> None:
+        self._external(words, state, state)
+
+    def _external(self, words: list[str], state: State, child: State) -> None:
+        words = [*map(_as_glob, words)]
+        if state.output is not None:
+            state.output += _output_of(words)
+        if not words or words[0] in ("echo", "printf", "logger"):
             return
-        if "-c" in raw[:-1] and (quoted := raw[raw.index("-c") + 1])[0] in "\"'":
-            self.read(quoted[1:-1], depth + 1)
-            return
-        words = [
-            part for word in raw for part in ([self._expand(word)] if word[0] in "\"'" else self._expand(word).split())
-        ]
-        if words[:1] == ["cd"] and words[1:]:
-            self.directory = self._resolve(words[1])
+        child = replace(child, output=None, functions={})
+        if inline := _inline_script(words):
+            self.follow(inline, child)
         elif target := _saved_file(words):
-            self.targets.append(self._resolve(target))
+            self.targets.append(self._glob(target, state))
         elif self.targets:
-            self._follow_copy(words)
+            self._follow_copy(words, state)
         else:
-            self._follow_scripts(words, depth)
+            self._follow_scripts(words, child)
 
-    def _follow_copy(self, words: Sequence[str]) -> None:
+    def _follow_copy(self, words: Sequence[str], state: State) -> None:
         """Add the place that a command moves or packs the snapshot to. Many jobs first save it to a temporary file."""
         programs = {os.path.basename(word) for word in words[:2]}  # the second is for sudo and `docker cp`
         operands = [word for word in words[1:] if word and not word.startswith("-")]
         if programs & {"mv", "cp", "rsync", "install"} and len(operands) > 1 and ":" not in operands[-1]:
-            source, target = self._resolve(operands[-2].rpartition(":")[2]), self._resolve(operands[-1])
+            source, target = self._glob(operands[-2].rpartition(":")[2], state), self._glob(operands[-1], state)
             if any(source.startswith(known) or known.startswith(source.partition("*")[0]) for known in self.targets):
                 into = os.path.isdir(target) and not operands[-2].endswith("/")
                 self.targets.append(os.path.join(target, os.path.basename(source)) if into else target)
         elif programs & {"tar", "zip", "gzip", "pigz", "xz", "zstd", "bzip2", "age", "gpg"}:
-            self.targets.extend(self._resolve(word) for word in operands if _ARCHIVE.search(word))
+            self.targets.extend(self._glob(word, state) for word in operands if _ARCHIVE.search(word))
 
-    def _follow_scripts(self, words: Sequence[str], depth: int) -> None:
+    def _follow_scripts(self, words: Sequence[str], state: State) -> None:
         """Read each word that names a script, since wrappers such as flock, nice and timeout may come first."""
         for position, word in enumerate(words):
-            after_shell = any(os.path.basename(before) in _SHELLS for before in words[max(position - 2, 0) : position])
-            paths = [self._resolve(word)] if "/" in word or after_shell else []
-            paths += [f"{directory}/{word}" for directory in _PATH if "/" not in word and not depth]
+            after_shell = any(os.path.basename(before) in SHELLS for before in words[max(position - 2, 0) : position])
+            paths = [self._glob(word, state)] if "/" in word or after_shell else []
+            if "/" not in word and self._depth == 1:
+                paths += [f"{directory}/{word}" for directory in _PATH]
             for path in paths:
-                if path in self.scripts or len(self.scripts) >= MAX_SCRIPTS or not path.startswith("/"):
+                if path in self._scripts or len(self._scripts) >= MAX_SCRIPTS or not path.startswith("/"):
                     continue
                 text = read_text(path) if after_shell or os.access(path, os.X_OK) else ""
-                if text and words[0] in (".", "source"):
-                    self.scripts.append(path)
-                    self.read(text, depth + 1)
-                elif "etcd" in f"{path}{text}".lower() and text and words[0] not in ("test", "[", "[["):
-                    self.scripts.append(path)
-                    arguments = {str(number): value for number, value in enumerate(words[position + 1 :], 1)}
-                    replace(self, variables={**self.variables, **arguments}).read(text, depth + 1)
+                if text and "etcd" in f"{path}{text}".lower():
+                    self._scripts[path] = text
+                    self.follow(text, replace(state, arguments=(path, *words[position + 1 :]), file=path))
 
-    def _expand(self, word: str) -> str:
-        word = re.sub(r"""["'\\]""", "", word)
-        for _ in range(MAX_NESTING):
-            word = _VARIABLE.sub(lambda match: self.variables.get(match[1] or match[2]) or match[3] or "*", word)
-            word = word[:MAX_LINE]
-        return re.sub(r"\*+", "*", word)
-
-    def _resolve(self, path: str) -> str:
-        if path.startswith("~/"):
-            path = self.variables.get("HOME", "*") + path[1:]
-        is_unknown = path == "*" or path.startswith("*/")
-        return path if is_unknown else os.path.normpath(os.path.join(self.directory, path))
+    def _glob(self, path: str, state: State) -> str:
+        path = _as_glob(path)
+        if path == "*" or path.startswith("*/"):
+            return path
+        return os.path.normpath(os.path.join(_as_glob(state.directory), path))
 
 
-def _commands(text: str) -> Iterator[list[str]]:
-    """Yield the words of each simple command, with their quotes, and any archive that it is redirected to.
+def _as_glob(word: str) -> str:
+    return re.sub(f"[*{UNKNOWN}]+", "*", word)[:MAX_LINE]
 
-    Each line is read by itself, so that one in another language does not hide the rest.
-    """
+
+def _line_by_line(text: str) -> Block:
+    """Return the commands in the order of the text. A line in another language then does not hide the rest."""
+    commands = []
     for line in text.replace("\\\n", " ").splitlines():
-        line = line[:MAX_LINE]
-        for _ in range(MAX_NESTING):
-            line = _SUBSTITUTION.sub(_wildcard, line)
         try:
-            commands = [*simple_commands(line)]
+            commands += [*simple_commands(line[:MAX_LINE])]
         except (Opaque, RecursionError):  # a quote or bracket that spans several lines
-            commands = [*simple_commands(re.sub(r"""["'`()]|\$?[{}]""", " ", line))]
-        for command in commands:
-            yield [*command.words, *(path for path in command.outputs if _ARCHIVE.search(unquote(path)))]
+            commands += simple_commands(re.sub(r"""["'`()]|\$?[{}]""", " ", line[:MAX_LINE]))
+    leaving = {"return", "break", "continue"}
+    return tuple(Simple(it.words, it.outputs) for it in commands if leaving.isdisjoint(it.words[:1]))
 
 
-def _wildcard(substitution: re.Match[str]) -> str:
-    """Return a glob for a command's output. A date such as ``+%Y/%m`` spans several directories."""
-    command = substitution[1] or substitution[2] or ""
-    return "*" + "/*" * (command.partition("+")[2].count("/") if "date" in command else 0)
+def _inline_script(words: Sequence[str]) -> str:
+    """Return the argument that is a script, as for `sh -c`, `su -c` or ssh, or an empty string."""
+    has_shell = any(os.path.basename(word) in (*SHELLS, "su", "runuser", "flock") for word in words)
+    for before, word in zip(words, words[1:]):
+        follows_option = has_shell and re.fullmatch("-[a-z]*c", before)
+        if follows_option or (_SAVES.search(word) and "etcdctl" in word):
+            return word
+    return ""
+
+
+def _output_of(words: Sequence[str]) -> str:
+    """Return what a command prints, as far as it shapes a path. A date such as ``+%Y/%m`` spans several directories."""
+    if len(words) == 2 and words[0] == "dirname":
+        return (os.path.dirname(words[1]) or UNKNOWN).replace("*", UNKNOWN)
+    is_date = bool(words) and os.path.basename(words[0]) == "date"
+    levels = " ".join(words).partition("+")[2].count("/") if is_date else 0
+    return UNKNOWN + f"/{UNKNOWN}" * levels
 
 
 def _saved_file(words: Sequence[str]) -> str:
