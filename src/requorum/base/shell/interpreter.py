@@ -13,7 +13,7 @@ from __future__ import annotations
 
 import re
 from abc import ABC, abstractmethod
-from collections.abc import Iterable, Sequence
+from collections.abc import Iterable, Iterator, Sequence
 from dataclasses import replace
 
 from requorum.base.shell import syntax
@@ -70,10 +70,16 @@ class Interpreter(ABC):
     def _block(self, block: Block, states: list[State]) -> list[State]:
         """Return the states in which a block can end. A path that exits has none."""
         for node in block:
-            states = self._distinct(
-                after for state in states for after in ([state] if state.leaving else self._node(node, state.copy()))
-            )
+            states = self._distinct(self._advance(node, states))
         return states
+
+    def _advance(self, node: Node, states: list[State]) -> Iterator[State]:
+        """Yield the states that follow ``node``. A path that is leaving its block skips the node."""
+        for state in states:
+            if state.leaving:
+                yield state
+            else:
+                yield from self._node(node, state.copy())
 
     def _node(self, node: Node, state: State) -> list[State]:
         self._steps += 1
@@ -152,8 +158,10 @@ class Interpreter(ABC):
         if raw and raw[0] in _DECLARATIONS:
             self._declare(raw, state)
             return [state]
-        splits = raw[:1] != ["[["]
-        words = [text for word in raw for text in (expander.fields(word) if splits else [expander.text(word)])]
+        if raw[:1] == ["[["]:  # the shell does not split its operands into fields
+            words = [expander.text(word) for word in raw]
+        else:
+            words = [text for word in raw for text in expander.fields(word)]
         child = state.copy() if words else state
         for word in assignments:
             self._assign(word, child, export=bool(words))
@@ -169,7 +177,8 @@ class Interpreter(ABC):
         if words[0] == "exit":
             return []
         if words[0] == "return":
-            state.leaving, state.succeeded = "return", {"0": True, "1": False}.get(words[1]) if words[1:] else previous
+            state.leaving = "return"
+            state.succeeded = {"0": True, "1": False}.get(words[1]) if words[1:] else previous
         elif not self._builtin(words, state):
             self._external(words, state, child)
         return [state]
