@@ -48,11 +48,12 @@ def get(backup: str, directory: Path, where: HostSelection, stores: tuple[str, .
             "The files are not encrypted, and hold every Secret. When you are done, run "
             f"`{shellwords.join(['rm', '-r', report.directory])}`.",
         )
-    for name in report.manifest.lacking if report.manifest.has_secrets and report.manifest.hosts is not None else ():
-        remedy = "no readable backup has them all"
-        if other := report.lacking_in.get(name):
-            remedy = f"run `{shellwords.requorum('backup', 'get', other, f'{directory}-{name}')}` to get them"
-        console.print_lines(f"note: this backup lacks some or all files of {name}; {remedy}", err=True)
+    if report.manifest.has_secrets and report.manifest.hosts is not None:
+        for name in report.manifest.lacking:
+            remedy = "no readable backup has them all"
+            if other := report.lacking_in.get(name):
+                remedy = f"run `{shellwords.requorum('backup', 'get', other, f'{directory}-{name}')}` to get them"
+            console.print_lines(f"note: this backup lacks some or all files of {name}; {remedy}", err=True)
     if report.warnings:
         console.print_lines(*(f"warning: {warning}" for warning in report.warnings), err=True)
     return errors.DONE_WITH_WARNINGS if report.warnings else errors.DONE

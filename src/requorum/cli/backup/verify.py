@@ -15,7 +15,7 @@ from requorum.cli import options
 from requorum.cli.backup import options as backup_options
 
 if TYPE_CHECKING:
-    from requorum.features.backups.reports.backup_verify import CheckedArchive, CheckedCopy
+    from requorum.features.backups.reports.backup_verify import BackupVerify, CheckedArchive, CheckedCopy
     from requorum.operations.hosts import HostSelection
 
 _LABELS = {"revision": "revision", "keys": "key count", "hash": "hash"}
@@ -53,20 +53,20 @@ def verify(
     """
     from requorum.cli.render import common as render
     from requorum.cli.terminal import console
-    from requorum.cli.terminal.failures import print_error
     from requorum.features.backups.commands import targets, verify_file
     from requorum.features.backups.commands import verify as operation
 
     if every and backup is not None:
         raise errors.UsageError("BACKUP and --all cannot be combined", hint="name one backup, or use only `--all`")
-    name = None if every else "latest" if backup is None else backup
+    name = "latest" if backup is None and not every else backup  # None selects every backup
     as_data = options.is_machine_readable(output)
     show: Callable[[CheckedCopy], object] = str if as_data else _print_copy
     reports, failures = [], []
     file = _file_of(name) if name and name != "latest" else None
     with targets.open_targets(where, stores, every=bool(file)) as opened:
-        for target in opened[:1] if file else opened:
-            if len(opened) > 1 and not (as_data or file):
+        selected = opened[:1] if file else opened  # a file is checked only once
+        for target in selected:
+            if len(selected) > 1 and not as_data:
                 console.print_lines(f"{target.cluster}:")
             try:
                 if file:
@@ -80,10 +80,19 @@ def verify(
             reports.append(report)
             if as_data:
                 render.print_data(report, output)
-            for part in () if as_data else report.archive:
-                _print_archive(part)
-            for warning in () if as_data else report.warnings:
-                console.console().print(console.styled(("warning: ", "yellow"), warning))
+            else:
+                for part in report.archive:
+                    _print_archive(part)
+                for warning in report.warnings:
+                    console.console().print(console.styled(("warning: ", "yellow"), warning))
+    return _conclude(reports, failures)
+
+
+def _conclude(reports: list[BackupVerify], failures: list[errors.RequorumError]) -> int:
+    """Print an error for each failed report and each failure, and return the exit code."""
+    from requorum.cli.terminal.failures import print_error
+    from requorum.features.backups.commands import verify as operation
+
     if reports:  # an ID belongs to only one of the clusters
         failures = [failure for failure in failures if not isinstance(failure, errors.UsageError)]
     if failures := [*(operation.failure_of(report) for report in reports if not report.passed), *failures]:

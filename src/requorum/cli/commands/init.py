@@ -14,7 +14,7 @@ from requorum.base.messages.phrases import format_count
 from requorum.cli import options
 
 if TYPE_CHECKING:
-    from requorum.inventory.inventory import Host
+    from requorum.inventory.inventory import Host, Inventory
     from requorum.operations.hosts import HostSelection
     from requorum.survey.evidence.model import HostEvidence, MemberEvidence
 
@@ -49,7 +49,7 @@ def init(where: HostSelection, cluster: str, save: Path) -> int:
     from requorum.base.serialization import yaml_writer
     from requorum.cli.terminal import console
     from requorum.hosts.system import files
-    from requorum.inventory import backup_section, entries, hooks, yaml_tree
+    from requorum.inventory import entries, yaml_tree
     from requorum.inventory.file_names import USUAL_DIRECTORIES
     from requorum.inventory.inventory import SCHEMA, from_tree
     from requorum.operations.hosts import open_cluster
@@ -70,27 +70,13 @@ def init(where: HostSelection, cluster: str, save: Path) -> int:
             host.name: _host_entry(host, surveyed[host.name], members.get(host.name)) for host in access.inventory.hosts
         }
         hosts |= {host.name: {"roles": [*host.roles], **entries.connection(host)} for host in access.inventory.workers}
-        name, tools = cluster or access.inventory.cluster, access.inventory.tools
-        others = {other: entries.deployment(spec) for other, spec in access.inventory.others.items()}
-        accepted = entries.accepted(access.inventory)
-        after_recovery = [hooks.to_entry(hook) for hook in access.inventory.after_recovery.declared]
-        if backups := backup_section.to_entry(access.inventory.backups):
-            backups = {"name": access.inventory.backup_name} | backups
+        name = cluster or access.inventory.cluster
+        sections = _kept_sections(access.inventory)
     omitted = [host for host, entry in hosts.items() if not entry.get("roles")]
-    data = {
-        "schema": SCHEMA,
-        "cluster": name,
-        **({"tools": str(tools.absolute())} if tools else {}),
-        **({"snapshots": [*access.inventory.snapshots]} if access.inventory.snapshots else {}),
-        **({"clusters": others} if others else {}),
-        **({"accepted": accepted} if accepted else {}),
-        **({hooks.KEY: after_recovery} if after_recovery else {}),
-        **({backup_section.KEY: backups} if backups else {}),
-        "hosts": {host: body for host, body in hosts.items() if body.get("roles")},
-    }
-    if not data["hosts"]:
+    listed = {host: entry for host, entry in hosts.items() if entry.get("roles")}
+    if not listed:
         raise RequorumError("neither etcd nor an API server was found on any of the hosts")
-    text = yaml_writer.config(data)
+    text = yaml_writer.config({"schema": SCHEMA, "cluster": name, **sections, "hosts": listed})
     try:
         from_tree(yaml_tree.parse_native(text), save)
     except UsageError as err:
@@ -99,7 +85,7 @@ def init(where: HostSelection, cluster: str, save: Path) -> int:
         ) from err
     if not files.create_exclusively(save.absolute(), text.encode()):
         raise UsageError(f"{save} already exists")
-    console.console().print(f"wrote {save}: {format_count(len(data['hosts']), 'host')} in cluster {name}")
+    console.console().print(f"wrote {save}: {format_count(len(listed), 'host')} in cluster {name}")
     if not cluster and name in USUAL_DIRECTORIES:
         console.console().print(
             f"note: the cluster and its backups are named {name}, after a directory; before the first backup, change "
@@ -110,6 +96,22 @@ def init(where: HostSelection, cluster: str, save: Path) -> int:
             f"omitted {host}: {surveyed[host].unreachable or 'neither etcd nor an API server was found'}"
         )
     return errors.DONE_WITH_WARNINGS if omitted else errors.DONE
+
+
+def _kept_sections(inventory: Inventory) -> dict[str, Any]:
+    """Return the optional sections that the new inventory takes from the supplied one. Empty ones are omitted."""
+    from requorum.inventory import backup_section, entries, hooks
+
+    sections: dict[str, Any] = {
+        "tools": str(inventory.tools.absolute()) if inventory.tools else "",
+        "snapshots": [*inventory.snapshots],
+        "clusters": {name: entries.deployment(spec) for name, spec in inventory.others.items()},
+        "accepted": entries.accepted(inventory),
+        hooks.KEY: [hooks.to_entry(hook) for hook in inventory.after_recovery.declared],
+    }
+    if backups := backup_section.to_entry(inventory.backups):
+        sections[backup_section.KEY] = {"name": inventory.backup_name} | backups
+    return {key: section for key, section in sections.items() if section}
 
 
 def _only_statefulset(where: HostSelection) -> HostSelection:

@@ -133,7 +133,11 @@ def restore(
         raise errors.UsageError(
             "--move and --drill cannot be combined", hint="a move replaces the original; a drill does not"
         )
-    purpose: Purpose = "move" if move else "drill" if drill else ""
+    purpose: Purpose = ""
+    if move:
+        purpose = "move"
+    elif drill:
+        purpose = "drill"
     revision, time = (at, None) if isinstance(at, int) else (None, at)
     request = operation.Request(
         snapshot=snapshot,

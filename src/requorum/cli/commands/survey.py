@@ -16,6 +16,7 @@ if TYPE_CHECKING:
     from requorum.operations.hosts import HostSelection
     from requorum.plans.choices import Choices
     from requorum.reports.status import Item
+    from requorum.verdict.model import Verdict
 
 _ON_THEIR_HOSTS = suggest(
     "recover", "--hosts", "A,B,C", purpose="replace A,B,C with the hosts that these data dirs came from", needs="choice"
@@ -62,43 +63,29 @@ def survey(
     from requorum.cli.render import status as render_status
     from requorum.cli.render.verdict import print_verdict
     from requorum.cli.terminal import console, current_call
-    from requorum.deployments.distributions import detect
     from requorum.operations import hosts
     from requorum.operations import survey as operation
-    from requorum.operations.support import inputs, unused_snapshots
+    from requorum.operations.support import unused_snapshots
 
     snapshots, seen_revision = choices.snapshots, choices.seen_revision
     obstacle, steps = "", list[Suggestion]()
     unfinished: list[Item] = []
-    source_options = options.source_args(snapshots=snapshots, seen_revision=seen_revision)
     if saved:
         report = operation.assess(operation.load(saved), seen_revision)
         reads = ("dirs", "snapshots", "wal_dirs", "stores", "verify", "powered_off", "inventory_path", "hosts")
         options.report_unused(where, "--from reads only the saved survey", *reads)
         dirs = snapshots = wal_dirs = ()
-        steps += [_ON_THEIR_HOSTS] if report.verdict.start else []
+        if report.verdict.start:
+            steps.append(_ON_THEIR_HOSTS)
     elif dirs:
-        names = [*map(str, (*dirs, *wal_dirs)), *snapshots]
-        needs_hosts = where.stores or any(inputs.is_remote(name) or inputs.is_backup_name(name) for name in names)
-        if (where.names_members or (where.inventory_path and where.typed)) and not needs_hosts:
-            hint = "if the shell expanded a pattern, quote it: `--snapshot 'DIR/*'`" if snapshots else ""
-            hint = hint or "omit `-i` and `--hosts`, or add the files to the cluster's survey with `--snapshot PATH`"
-            raise UsageError("pass either data dirs or an inventory, not both", hint=hint)
+        _refuse_unused_inventory(where, (*dirs, *wal_dirs), snapshots)
         binaries = hosts.find_binaries(where.etcd_dir, None) if where.etcd_dir else None
         report = operation.assess(
             operation.survey_dirs(dirs, snapshots, wal_dirs, in_full=verify, programs=binaries, where=where),
             seen_revision,
         )
         options.report_unused(where, "no host is surveyed", "powered_off")
-        source_options += options.source_args(stores=where.stores)
-        distribution = detect.identify_copy(dirs)
-        if report.verdict.kind == "rebuild" or (distribution and report.verdict.start):
-            source_options += ["--for", distribution] if distribution else []
-            source_options += [word for path in wal_dirs for word in ("--wal-dir", str(path))]
-            where_args = options.selection_args(where)
-            steps.append(suggest("rebuild", *map(str, dirs), *where_args, *source_options, "-o", "rebuilt.db"))
-        elif report.verdict.start:
-            steps.append(_ON_THEIR_HOSTS)
+        steps = _steps_for_dirs(report.verdict, dirs, wal_dirs, where, choices)
     else:
         from requorum.operations import plan  # these load every step, which a survey of data dirs does not need
         from requorum.operations.support.blockers import Blockers
@@ -138,3 +125,36 @@ def survey(
     source = unused_snapshots.recommended_source(report.verdict)
     for note in unused_snapshots.notes(named, report.survey, report.verdict, source):
         where.tell(note)
+
+
+def _refuse_unused_inventory(where: HostSelection, dirs: tuple[Path, ...], snapshots: tuple[str, ...]) -> None:
+    """Raise UsageError if hosts were named along with data dirs, and no input needs those hosts."""
+    from requorum.operations.support import inputs
+
+    names = [*map(str, dirs), *snapshots]
+    needs_hosts = where.stores or any(inputs.is_remote(name) or inputs.is_backup_name(name) for name in names)
+    names_hosts = where.names_members or (where.inventory_path and where.typed)
+    if names_hosts and not needs_hosts:
+        hint = "omit `-i` and `--hosts`, or add the files to the cluster's survey with `--snapshot PATH`"
+        if snapshots:
+            hint = "if the shell expanded a pattern, quote it: `--snapshot 'DIR/*'`"
+        raise UsageError("pass either data dirs or an inventory, not both", hint=hint)
+
+
+def _steps_for_dirs(
+    verdict: Verdict, dirs: tuple[Path, ...], wal_dirs: tuple[Path, ...], where: HostSelection, choices: Choices
+) -> list[Suggestion]:
+    """Return the command to run after a survey of copied data dirs, if there is one."""
+    from requorum.deployments.distributions import detect
+
+    distribution = detect.identify_copy(dirs)
+    if verdict.kind == "rebuild" or (distribution and verdict.start):
+        args = [*map(str, dirs), *options.selection_args(where)]
+        args += options.source_args(snapshots=choices.snapshots, seen_revision=choices.seen_revision)
+        args += options.source_args(stores=where.stores)
+        if distribution:
+            args += ["--for", distribution]
+        for path in wal_dirs:
+            args += ["--wal-dir", str(path)]
+        return [suggest("rebuild", *args, "-o", "rebuilt.db")]
+    return [_ON_THEIR_HOSTS] if verdict.start else []
