@@ -197,22 +197,9 @@ def read(host: Connection) -> Kubelet:
 
 def from_unit(host: Connection, unit: Unit) -> Kubelet:
     """Return the settings of the kubelet that ``unit`` starts."""
-    flags: dict[str, str] = {}
-    config: dict[str, Any] = {}
-    error, cwd = "", unit.working_dir.lstrip("!") or "/"
-    try:
-        argv, _ = read_command(host, unit)
-        flags = {flag.name.replace("_", "-"): flag.value for flag in settings.parse_flags(argv)}
-        config = _read_config(host, flags, cwd)
-    except Unreachable:
-        raise
-    except RequorumError as err:
-        error = err.message
-    except OSError as err:
-        error = f"{err.filename}: {err.strerror}"
-    socket = flags.get("container-runtime-endpoint") or str(config.get("containerRuntimeEndpoint") or "")
-    if not socket:
-        socket = next((path for path in SOCKETS if host.call(files.check_exists, Path(path))), SOCKETS[0])
+    cwd = unit.working_dir.lstrip("!") or "/"
+    flags, config, error = _read_settings(host, unit, cwd)
+    socket = _runtime_socket(host, flags, config)
     directory = flags.get("pod-manifest-path") or str(config.get("staticPodPath") or MANIFEST_DIR)
     node = flags.get("hostname-override") or _hostname(host)
 
@@ -224,7 +211,7 @@ def from_unit(host: Connection, unit: Unit) -> Kubelet:
     return Kubelet(
         unit=unit,
         manifest_dir=Path(unitfile.resolve_path(cwd, directory)),
-        socket="/" + socket.removeprefix("unix:").lstrip("/"),
+        socket=socket,
         node=node.strip().lower(),
         node_ip=flags.get("node-ip", "").partition(",")[0],
         root=flags.get("root-dir", ROOT),
@@ -244,6 +231,32 @@ def from_unit(host: Connection, unit: Unit) -> Kubelet:
         cgroup_driver_file=config_flag if is_in_file else "",
         cgroups_per_qos=_is_on(flags.get("cgroups-per-qos", config.get("cgroupsPerQOS", True))),
     )
+
+
+def _read_settings(host: Connection, unit: Unit, cwd: str) -> tuple[dict[str, str], dict[str, Any], str]:
+    """Return kubelet's flags, its configuration, and any error. The flags are kept if only the configuration fails."""
+    flags: dict[str, str] = {}
+    config: dict[str, Any] = {}
+    error = ""
+    try:
+        argv, _ = read_command(host, unit)
+        flags = {flag.name.replace("_", "-"): flag.value for flag in settings.parse_flags(argv)}
+        config = _read_config(host, flags, cwd)
+    except Unreachable:
+        raise
+    except RequorumError as err:
+        error = err.message
+    except OSError as err:
+        error = f"{err.filename}: {err.strerror}"
+    return flags, config, error
+
+
+def _runtime_socket(host: Connection, flags: Mapping[str, str], config: Mapping[str, Any]) -> str:
+    """Return the path of the container runtime's socket: the configured one, or else the first usual one that exists."""
+    socket = flags.get("container-runtime-endpoint") or str(config.get("containerRuntimeEndpoint") or "")
+    if not socket:
+        socket = next((path for path in SOCKETS if host.call(files.check_exists, Path(path))), SOCKETS[0])
+    return "/" + socket.removeprefix("unix:").lstrip("/")
 
 
 def _is_on(value: object) -> bool:

@@ -173,20 +173,15 @@ def member_config(data: Mapping[str, Any], path: str, client: Mapping[str, str] 
         raise RequorumError(
             f"{path}: data-dir is not set to a valid path", hint="add `data-dir: /path/to/data` to the configuration"
         )
-    for url in [*_split_list(data.get("advertise-client-urls")), *_split_list(data.get("listen-client-urls"))]:
-        _check_url(url, path)
+    for flag in ("advertise-client-urls", "listen-client-urls"):
+        for url in _split_list(data.get(flag)):
+            _check_url(url, path)
     endpoint = _first_item(data.get("advertise-client-urls")) or _first_item(data.get("listen-client-urls"))
     wal_dir = data.get("wal-dir") or os.path.join(data_dir, "member", "wal")
     tls_flags = {"ca": "trusted-ca-file", "cert": "cert-file", "key": "key-file"}
-    files = {key: str(data.get(flag, "")) for key, flag in tls_flags.items()} if not client else dict(client)
+    files = client or {key: str(data.get(flag, "")) for key, flag in tls_flags.items()}
     for value in (str(name), data_dir, str(wal_dir), endpoint, *files.values()):
-        if not value.isprintable():
-            raise RequorumError(
-                f"{path}: {value!r} contains non-printable characters",
-                hint="check the configuration for corruption or copy-and-paste errors",
-            )
-    for_clients = (url for flag in _LISTENERS if flag != "listen-peer-urls" for url in _split_list(data.get(flag)))
-    serves_tls = any(url.lower().startswith(SECURE) for url in for_clients)
+        _check_printable(value, path)
     return MemberConfig(
         name=str(name),
         data_dir=data_dir,
@@ -207,13 +202,17 @@ def member_config(data: Mapping[str, Any], path: str, client: Mapping[str, str] 
         discovery=next((name for name in ("discovery", "discovery-endpoints") if data.get(name)), ""),
         server_certificate=str(data.get("cert-file") or ""),
         server_key=str(data.get("key-file") or ""),
-        corrupt_check=_is_true(data.get("experimental-initial-corrupt-check"))
-        or _gates_enable_corrupt_check(data.get("feature-gates")),
+        corrupt_check=_has_corrupt_check(data),
         certificates=tuple(str(data[flag]) for flag in CERTIFICATES if data.get(flag)),
         private_keys=tuple(str(data[flag]) for flag in ("key-file", "peer-key-file") if data.get(flag)),
-        client_files=_tls_files(data, "") if serves_tls else (),
+        client_files=_tls_files(data, "") if _serves_clients_with_tls(data) else (),
         peer_files=_tls_files(data, "peer-"),
     )
+
+
+def _serves_clients_with_tls(data: Mapping[str, Any]) -> bool:
+    urls = (url for flag in _LISTENERS if flag != "listen-peer-urls" for url in _split_list(data.get(flag)))
+    return any(url.lower().startswith(SECURE) for url in urls)
 
 
 def _tls_files(data: Mapping[str, Any], prefix: str) -> tuple[str, ...]:
@@ -235,6 +234,11 @@ def _is_true(value: Any) -> bool:
     return bool(valuetypes.parse_bool(str(value)))
 
 
+def _has_corrupt_check(data: Mapping[str, Any]) -> bool:
+    by_flag = _is_true(data.get("experimental-initial-corrupt-check"))
+    return by_flag or _gates_enable_corrupt_check(data.get("feature-gates"))
+
+
 def _gates_enable_corrupt_check(value: Any) -> bool:
     """Return whether the feature gates (etcd 3.6 and later) enable the initial corruption check."""
     gates = {name.strip(): state.strip() for name, _, state in (gate.partition("=") for gate in _split_list(value))}
@@ -248,6 +252,14 @@ def _check_url(url: str, path: str) -> None:
         valid = False
     if not valid:
         raise RequorumError(f"{path}: {url!r} is not a valid client URL")
+
+
+def _check_printable(value: str, path: str) -> None:
+    if not value.isprintable():
+        raise RequorumError(
+            f"{path}: {value!r} contains non-printable characters",
+            hint="check the configuration for corruption or copy-and-paste errors",
+        )
 
 
 def _quota(value: Any) -> int:

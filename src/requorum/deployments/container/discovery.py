@@ -125,14 +125,7 @@ def _build_deployment(
         )
     restarts.refuse_socket_activation(host, engine, location)
     image = _inspect(host, run, location, "image", run.image).get("Config") or {}
-    user = (run.last("user") or str(image.get("User") or "")).partition(":")[0] or "root"
-    if user != "root" and not user.isdigit():
-        raise RequorumError(
-            f"{location}: the container runs as user {user}, but requorum cannot resolve user names inside the image",
-            hint=f"pass the numeric user ID to `{engine} run --user`",
-        )
-    entrypoint = [run.last("entrypoint")] if run.all("entrypoint") else list(image.get("Entrypoint") or ())
-    arguments = run.words or (() if run.all("entrypoint") else tuple(image.get("Cmd") or ()))
+    user = _resolve_user(run, image, engine, location)
     mounts = tuple(
         (target, _resolve_mount_source(host, run, source, location)) for target, source in options.mounts(run, location)
     )
@@ -140,12 +133,8 @@ def _build_deployment(
         service=unit,
         run=run,
         run_at=location,
-        command=(*(word for word in entrypoint if word), *arguments),
-        variables=tuple(
-            (name, value)
-            for name, _, value in (line.partition("=") for line in image.get("Env") or ())
-            if name.startswith("ETCD")
-        ),
+        command=_resolve_command(run, image),
+        variables=_etcd_variables(image),
         folder=run.last("workdir") or str(image.get("WorkingDir") or "/"),
         mounts=mounts,
         user=user,
@@ -162,6 +151,32 @@ def _build_deployment(
     config = settings.from_flags(invocation.argv).get("config-file") or invocation.variables.get("ETCD_CONFIG_FILE", "")
     config = _host_path(deployment, invocation, config) if config else ""
     return replace(deployment, service=replace(unit, config=config))
+
+
+def _resolve_user(run: RunCommand, image: Mapping[str, Any], engine: str, location: str) -> str:
+    """Return the container's user: ``root`` or a numeric ID. Raises RequorumError for any other name."""
+    user = (run.last("user") or str(image.get("User") or "")).partition(":")[0] or "root"
+    if user != "root" and not user.isdigit():
+        raise RequorumError(
+            f"{location}: the container runs as user {user}, but requorum cannot resolve user names inside the image",
+            hint=f"pass the numeric user ID to `{engine} run --user`",
+        )
+    return user
+
+
+def _resolve_command(run: RunCommand, image: Mapping[str, Any]) -> tuple[str, ...]:
+    """Return the command that the container runs."""
+    if run.all("entrypoint"):  # the option also discards the image's default arguments
+        entrypoint, arguments = [run.last("entrypoint")], run.words
+    else:
+        entrypoint = list(image.get("Entrypoint") or ())
+        arguments = run.words or tuple(image.get("Cmd") or ())
+    return (*filter(None, entrypoint), *arguments)
+
+
+def _etcd_variables(image: Mapping[str, Any]) -> tuple[tuple[str, str], ...]:
+    assignments = (line.partition("=") for line in image.get("Env") or ())
+    return tuple((name, value) for name, _, value in assignments if name.startswith("ETCD"))
 
 
 def _inspect(host: Connection, run: RunCommand, location: str, kind: str, name: str) -> dict[str, Any]:
