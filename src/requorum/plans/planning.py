@@ -11,7 +11,7 @@ from requorum.hosts.etcd_programs.binaries import expected_in
 from requorum.plans import authentication
 from requorum.plans.choices import Exclusions
 from requorum.plans.model import Plan, PlanHost, PlanMember
-from requorum.survey.evidence.model import Binaries, MemberEvidence, Survey, Unknown
+from requorum.survey.evidence.model import Binaries, MemberEvidence, SnapshotEvidence, Survey, Unknown
 from requorum.verdict.checks import endings, refusals, versions
 from requorum.verdict.cluster import shutdown_record
 from requorum.verdict.cluster.identity import member_id
@@ -49,12 +49,7 @@ def new_plan(
         members=members,
         source=None,
         source_on="",
-        snapshots=tuple(
-            f"{snapshot.host}:{snapshot.path}" if snapshot.host else snapshot.path
-            for snapshot in survey.snapshots
-            if not snapshot.found
-            if snapshot.only_wal or not (isinstance(snapshot.db, Unknown) and snapshot.db.code == "absent")
-        ),
+        snapshots=tuple(_location(snapshot) for snapshot in survey.snapshots if _is_supplied_data(snapshot)),
         token="",
         bump=0,
         least_revision=0,
@@ -64,11 +59,7 @@ def new_plan(
         warnings=(),
         dangers=tuple(f"{finding.subject}: {finding.text}" for finding in dangers),
         danger_findings=dangers,
-        packed=tuple(
-            f"{snapshot.host}:{snapshot.path}" if snapshot.host else snapshot.path
-            for snapshot in survey.snapshots
-            if snapshot.packing
-        ),
+        packed=tuple(_location(snapshot) for snapshot in survey.snapshots if snapshot.packing),
         salvages=bool(survey.salvaged),
         missed_backup=survey.stores.missed,
         downloads=tuple(
@@ -81,8 +72,20 @@ def new_plan(
         earlier_runs=_earlier_runs(survey),
         hosts=hosts_of(survey),
     )
-    warnings = (*_control_plane_warnings(survey), *_restart_warnings(survey, {member.name for member in serving}))
-    return with_warnings(plan, (*warnings, *([Reason(code="nodes-cordoned", text=cordoned)] if cordoned else [])))
+    warnings = [*_control_plane_warnings(survey), *_restart_warnings(survey, {member.name for member in serving})]
+    if cordoned:
+        warnings.append(Reason(code="nodes-cordoned", text=cordoned))
+    return with_warnings(plan, warnings)
+
+
+def _location(snapshot: SnapshotEvidence) -> str:
+    return f"{snapshot.host}:{snapshot.path}" if snapshot.host else snapshot.path
+
+
+def _is_supplied_data(snapshot: SnapshotEvidence) -> bool:
+    """Return whether the operator supplied a snapshot, and it has a db or a WAL."""
+    lacks_db = isinstance(snapshot.db, Unknown) and snapshot.db.code == "absent"
+    return not snapshot.found and (snapshot.only_wal or not lacks_db)
 
 
 def hosts_of(survey: Survey) -> tuple[PlanHost, ...]:

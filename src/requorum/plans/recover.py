@@ -15,7 +15,7 @@ from requorum.plans.outlines import hosts_with_images as hosts_with_images
 from requorum.plans.outlines import with_phases as with_phases
 from requorum.plans.planning import new_plan
 from requorum.plans.planning import planned_member as planned_member
-from requorum.survey.evidence.model import Deployment, DiskLayout, MemberEvidence, Survey, Unknown, held_by
+from requorum.survey.evidence.model import Deployment, DiskLayout, MemberEvidence, Peer, Survey, Unknown, held_by
 from requorum.survey.evidence.timelines import DRILL_SUFFIX, TOKEN_PREFIX
 from requorum.verdict import model
 from requorum.verdict.checks import leftovers, versions
@@ -365,23 +365,34 @@ def _rejoining_voter_ids(survey: Survey, start: StartAsIs, *, all_surveyed: bool
 
     They rejoin with an empty data dir, after the other members have started with their existing data.
     """
-    wals = [member.known_log for member in survey.members if member.name in start.first and member.known_log]
-    voters = {voter for wal in wals for voter in (wal.voter_sets[-1].voters if wal.voter_sets else ())}
-    peers = [peer for peer in recorded_peers(survey.members).values() if peer.id in voters]
+    peers = _latest_voters(survey, start)
     id_by_url = {url: peer.id for peer in peers for url in peer.peer_urls}
-    configured = {url for member in survey.members if member.known_config for url in member.known_config.peer_urls}
     # A member with a new address is known by its name, unless its old URL may be that of another, unsurveyed host.
-    moved = [peer for peer in peers if all_surveyed and configured.isdisjoint(peer.peer_urls)]
-    moved_ids = {peer.name: peer.id for peer in moved if [other.name for other in peers].count(peer.name) == 1}
+    moved_ids = _moved_ids(survey, peers) if all_surveyed else {}
     damaged = {left.member for left in start.left_behind if left.damaged}
-    id_by_name = {
-        member.name: next(
-            (id_by_url[url] for url in member.known_config.peer_urls if url in id_by_url), moved_ids.get(member.name, 0)
-        )
-        for member in survey.members
-        if member.name in damaged and member.known_config and _can_start_empty(member.known_place)
-    }
+    id_by_name = {}
+    for member in survey.members:
+        if member.name in damaged and member.known_config and _can_start_empty(member.known_place):
+            ids = [id_by_url[url] for url in member.known_config.peer_urls if url in id_by_url]
+            id_by_name[member.name] = ids[0] if ids else moved_ids.get(member.name, 0)
     return {name: voter_id for name, voter_id in id_by_name.items() if voter_id}
+
+
+def _latest_voters(survey: Survey, start: StartAsIs) -> list[Peer]:
+    """Return the peers that are in the last voter set of any member that starts first."""
+    voters: set[int] = set()
+    for member in survey.members:
+        if member.name in start.first and member.known_log and member.known_log.voter_sets:
+            voters.update(member.known_log.voter_sets[-1].voters)
+    return [peer for peer in recorded_peers(survey.members).values() if peer.id in voters]
+
+
+def _moved_ids(survey: Survey, peers: Sequence[Peer]) -> dict[str, int]:
+    """Map the name of each peer whose URLs no member has to its ID. Names that several peers share are omitted."""
+    configured = {url for member in survey.members if member.known_config for url in member.known_config.peer_urls}
+    moved = [peer for peer in peers if configured.isdisjoint(peer.peer_urls)]
+    peer_names = [peer.name for peer in peers]
+    return {peer.name: peer.id for peer in moved if peer_names.count(peer.name) == 1}
 
 
 def _can_start_empty(layout: DiskLayout | None) -> bool:

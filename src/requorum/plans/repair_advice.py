@@ -60,9 +60,10 @@ def address_without_kubeadm(host: str, member: MemberEvidence | None, old: Seque
     steps: list[str | Hint] = [f"put {new} in the installer's inventory"]
     if deployment and deployment.files and old:
         steps.append(f"on {host}, run `{_sed(dict.fromkeys(old, new), *deployment.files)}`")
-    for item in member.certificates if member else ():
-        if member and {*item.names} & {*old} and new not in item.names:
-            steps.append(renewal.signing_advice(item, member, (*item.names, new), template=True))
+    if member:
+        for item in member.certificates:
+            if {*item.names} & {*old} and new not in item.names:
+                steps.append(renewal.signing_advice(item, member, (*item.names, new), template=True))
     steps.append(Hint("then run ", suggest("recover").blocked()))
     return Problem(host, "kubeadm did not install it", join_hints(steps))
 

@@ -454,7 +454,26 @@ def _check_can_join(
             code="learner-exists",
             hint="promote or remove the existing learner first",
         )
+    _check_target(target)
+    if not new_host:
+        return
+    if target.known_live:
+        raise Refused(
+            f"{new_host} is already running a member of etcd cluster {target.known_live.cluster_id:x}",
+            code="member-running",
+            hint="stop etcd on that host, or choose a host that is not running etcd",
+        )
     current = next((member for member in survey.members if member.name == name), None)
+    if current and current.host != new_host and not current.reachable and name not in exclusions.powered_off:
+        raise Refused(
+            f"{name}'s host {current.host} is unreachable and may still be running etcd",
+            code="member-unreachable",
+            hint=f"add `--powered-off {quote(current.host)}` if you are certain that the host is off",
+        )
+
+
+def _check_target(target: MemberEvidence) -> None:
+    """Raise Refused if the target's configuration, directories or certificates cannot run a new member."""
     if not target.reachable or isinstance(target.config, Unknown) or isinstance(target.place, Unknown):
         reason = next(
             (part.unknown for part in (target.config, target.place) if isinstance(part, Unknown)), "unreachable"
@@ -495,24 +514,6 @@ def _check_can_join(
             code="layout-obstacle",
             hint=f"set wal-dir to a subdirectory ({target.place.wal_dir}/wal) in the etcd configuration, then "
             "rerun the command",
-        )
-    if new_host and target.known_live:
-        raise Refused(
-            f"{new_host} is already running a member of etcd cluster {target.known_live.cluster_id:x}",
-            code="member-running",
-            hint="stop etcd on that host, or choose a host that is not running etcd",
-        )
-    if (
-        new_host
-        and current is not None
-        and current.host != new_host
-        and not current.reachable
-        and name not in exclusions.powered_off
-    ):
-        raise Refused(
-            f"{name}'s host {current.host} is unreachable and may still be running etcd",
-            code="member-unreachable",
-            hint=f"add `--powered-off {quote(current.host)}` if you are certain that the host is off",
         )
 
 
