@@ -27,6 +27,7 @@ from requorum.reports.survey import SurveyAndVerdict
 from requorum.runs.state import lock
 from requorum.runs.support.context import member_directories
 from requorum.runs.verify import prove
+from requorum.survey.evidence.model import MemberEvidence, Survey
 from requorum.survey.member import binaries, health
 from requorum.verdict.checks import refusals, settings
 
@@ -55,41 +56,17 @@ def harden(world: ClusterAccess, operator: Operator, *, restart: bool = False) -
     assessment, run = _require_healthy(world), f"harden-{plans.new_run_id()}"
     members = []
     for evidence in check.bootstrapping_members(assessment.survey):
-        if deployment := evidence.known_deployment:
-            units.require_editable(world.connections[evidence.host], deployment, {"initial-cluster-state": "existing"})
-        if traits_of(evidence.known_deployment).fixed_settings:
-            raise Refused(
-                f"{evidence.name} runs in a container whose settings requorum does not edit",
-                code="not-applicable",
-                changed="nothing was changed",
-                hint="set initial-cluster-state to existing with the tool that created the container",
-            )
-        if reason := readiness.setup_problem(evidence) or settings.refusal(assessment.survey, [evidence])[0]:
-            raise Refused(
-                f"cannot change the configuration of {evidence.name}: {reason}",
-                code="start-blocked",
-                changed="nothing was changed",
-                hint="fix the problem, then rerun this command",
-            )
+        _require_changeable(world, assessment.survey, evidence)
         members.append(recover.planned_member(evidence, "keep", "", assessment.survey, "", run))
         _require_unlocked(world.connections[evidence.host], members[-1])
     selected = [member for member in members if restart or not _restarts_on_change(member)]
-    voters = sum(
-        member.known_live is not None and not member.known_live.learner for member in assessment.survey.members
-    )
     overridden = [
         recover.planned_member(evidence, "keep", "", assessment.survey, "", run)
         for evidence in assessment.survey.members
         if evidence.known_deployment and units.old_drop_in_of(evidence.known_deployment)
     ]
-    prompts = [_prompt(selected, voters)] if selected else []
-    if overridden:
-        prompts.append(
-            f"The drop-in of an earlier release will be removed on {', '.join(member.host for member in overridden)}. "
-            "Any edit of the unit that it hides will take effect at etcd's next start."
-        )
-    if prompts:
-        operator.gate(" ".join(prompts), assessment.verdict.cluster)
+    if selected or overridden:
+        operator.gate(_describe_changes(assessment.survey, selected, overridden), assessment.verdict.cluster)
     if any(map(_restarts_on_change, selected)):
         for name in sorted(member.host for member in assessment.survey.members):
             world.connections[name].hold(RESTART_LOCK)
@@ -107,19 +84,7 @@ def harden(world: ClusterAccess, operator: Operator, *, restart: bool = False) -
         try:
             _update_config(world, member, run)
         except (RequorumError, OSError, KeyboardInterrupt) as err:
-            raise StoppedMidway(
-                f"{member.name}: {str(err) or 'interrupted'}",
-                changed="no data was changed; initial-cluster-state may be either 'new' or 'existing' in "
-                f"{', '.join(member.deployment.files)} on {member.host}",
-                hint=Hint(
-                    "rerun ",
-                    suggest("harden").when("after all members are serving"),
-                    " once ",
-                    suggest("check"),
-                    " shows that all members are serving",
-                    first=suggest("check"),
-                ),
-            ) from err
+            raise _stopped_midway(member, err) from err
         detail = "the etcd pod was restarted and is serving" if _restarts_on_change(member) else "nothing was restarted"
         yield HardenResult(host=member.host, ok=True, what=f"initial-cluster-state is now 'existing'; {detail}")
     for member in overridden:
@@ -127,6 +92,55 @@ def harden(world: ClusterAccess, operator: Operator, *, restart: bool = False) -
         units.remove_old_drop_in(world.connections[member.host], member.deployment, run)
         path = units.old_drop_in_of(member.deployment)
         yield HardenResult(host=member.host, ok=True, what=f"removed {path}; its settings are now in the unit")
+
+
+def _describe_changes(survey: Survey, selected: list[PlanMember], overridden: list[PlanMember]) -> str:
+    """Return the text to confirm: ``selected`` get the new setting, and ``overridden`` lose an old drop-in."""
+    prompts = []
+    if selected:
+        voters = sum(member.known_live is not None and not member.known_live.learner for member in survey.members)
+        prompts.append(_prompt(selected, voters))
+    if overridden:
+        prompts.append(
+            f"The drop-in of an earlier release will be removed on {', '.join(member.host for member in overridden)}. "
+            "Any edit of the unit that it hides will take effect at etcd's next start."
+        )
+    return " ".join(prompts)
+
+
+def _stopped_midway(member: PlanMember, err: BaseException) -> StoppedMidway:
+    return StoppedMidway(
+        f"{member.name}: {str(err) or 'interrupted'}",
+        changed="no data was changed; initial-cluster-state may be either 'new' or 'existing' in "
+        f"{', '.join(member.deployment.files)} on {member.host}",
+        hint=Hint(
+            "rerun ",
+            suggest("harden").when("after all members are serving"),
+            " once ",
+            suggest("check"),
+            " shows that all members are serving",
+            first=suggest("check"),
+        ),
+    )
+
+
+def _require_changeable(access: ClusterAccess, survey: Survey, evidence: MemberEvidence) -> None:
+    if deployment := evidence.known_deployment:
+        units.require_editable(access.connections[evidence.host], deployment, {"initial-cluster-state": "existing"})
+    if traits_of(evidence.known_deployment).fixed_settings:
+        raise Refused(
+            f"{evidence.name} runs in a container whose settings requorum does not edit",
+            code="not-applicable",
+            changed="nothing was changed",
+            hint="set initial-cluster-state to existing with the tool that created the container",
+        )
+    if reason := readiness.setup_problem(evidence) or settings.refusal(survey, [evidence])[0]:
+        raise Refused(
+            f"cannot change the configuration of {evidence.name}: {reason}",
+            code="start-blocked",
+            changed="nothing was changed",
+            hint="fix the problem, then rerun this command",
+        )
 
 
 def _require_healthy(access: ClusterAccess, changed: str = "nothing was changed") -> SurveyAndVerdict:

@@ -82,35 +82,21 @@ def evaluate(
     - ``differ``: whether the comparison failed because the members have different data.
     - ``extra_findings``: findings from outside the survey.
     """
-    findings = [
+    findings = []
+    if fault:
+        code: FindingCode = "live-data-differs" if differ else "members-not-compared"
+        findings.append(Finding(code=code, level=level, subject="cluster", text=fault))
+    if proof and proof.refuses_writes:
+        findings.append(Finding(code="alarm-active", level="danger", subject="cluster", text=proof.refuses_writes))
+    findings += quorum.quorum_findings(survey, verdict, fault if level == "danger" else "")
+    findings += [
         finding
         for finding in verdict.findings
         if finding.code not in ("process-holds-files", "store-not-read")  # a check has its own finding for a store
     ]
-    problems: list[tuple[FindingCode, Level, str]] = [
-        ("live-data-differs" if differ else "members-not-compared", level, fault),
-        ("alarm-active", "danger", proof.refuses_writes if proof else ""),
-    ]
-    cluster_findings = [
-        Finding(code=code, level=severity, subject="cluster", text=text) for code, severity, text in problems if text
-    ]
-    findings = [
-        *cluster_findings,
-        *quorum.quorum_findings(survey, verdict, fault if level == "danger" else ""),
-        *findings,
-    ]
     findings += health.not_serving_findings(survey, proof)
-    for warning in reasons_of(proof) if proof else ():
-        if warning.code == "member-not-serving":
-            continue  # already reported above, without the members that were never queried
-        findings.append(
-            Finding(
-                code=_FINDING_CODES.get(warning.code, "members-not-compared"),
-                level="warning",
-                subject="cluster",
-                text=warning.text,
-            )
-        )
+    if proof:
+        findings += _proof_findings(proof)
     for member in survey.members:
         findings += _member_findings(member, survey)
     findings += _minor_bug_findings(survey)
@@ -122,31 +108,14 @@ def evaluate(
             replace(it, text=it.text + caution, fix=it.advice) if it.name == "known-faults" else it for it in findings
         ]
     if (bootstrapping := bootstrapping_members(survey)) and not lacks_volume:
-        is_fixed = any(traits_of(member.known_deployment).fixed_settings for member in bootstrapping)
-        place = advice_for(bootstrapping[0], survey).settings_in or "the script or tool that starts etcd" * is_fixed
-        manual_remedy = place and f"set it to 'existing' in {place}, if that is possible"
-        findings.append(
-            Finding(
-                code="initial-cluster-state-new",
-                level="info" if manual_remedy else "warning",  # several charts and installers cannot change the setting
-                subject=", ".join(member.name for member in bootstrapping),
-                text=STATE_NEW_WARNING + (manual_remedy or _HARDEN),
-                name="initial-cluster-state",
-            )
-        )
+        findings.append(_state_new_finding(bootstrapping, survey))
     findings += [*extra_findings, *health.findings(survey, verdict, backups), *backup_age.findings(backups)]
     findings, silenced = without_accepted(findings, accepted)
     state = state_of(findings)
-    worst = next(
-        (finding for finding in findings if finding.level == ("danger" if state == "critical" else "warning")), None
-    )
-    summary = _healthy_summary(survey, proof)
-    if worst and state != "ok":
-        summary = f"{worst.subject}: {worst.text}" + (f" ({worst.advice.text})" if worst.advice else "")
     return Check(
         cluster=verdict.cluster,
         state=state,
-        summary=summary,
+        summary=_healthy_summary(survey, proof) if state == "ok" else _describe_worst(findings, state),
         rows=proof.rows if proof else (),
         revision=proof.revision if proof else 0,
         hash=proof.hash if proof else "",
@@ -195,6 +164,41 @@ def state_of(findings: Sequence[Finding]) -> State:
 def _healthy_summary(survey: Survey, proof: Proof | None) -> str:
     count = len(survey.members)
     return f"{count} members are serving with the same revision and hash" if proof and count > 1 else "etcd is serving"
+
+
+def _describe_worst(findings: Sequence[Finding], state: State) -> str:
+    """Describe the first finding that is as severe as ``state``, which must not be "ok"."""
+    level = "danger" if state == "critical" else "warning"
+    worst = next(finding for finding in findings if finding.level == level)
+    return f"{worst.subject}: {worst.text}" + (f" ({worst.advice.text})" if worst.advice else "")
+
+
+def _proof_findings(proof: Proof) -> list[Finding]:
+    return [
+        Finding(
+            code=_FINDING_CODES.get(warning.code, "members-not-compared"),
+            level="warning",
+            subject="cluster",
+            text=warning.text,
+        )
+        for warning in reasons_of(proof)
+        if warning.code != "member-not-serving"  # reported separately, without the members that were never queried
+    ]
+
+
+def _state_new_finding(members: Sequence[MemberEvidence], survey: Survey) -> Finding:
+    """Return the finding for members whose ``initial-cluster-state`` is ``new``."""
+    place = advice_for(members[0], survey).settings_in
+    if not place and any(traits_of(member.known_deployment).fixed_settings for member in members):
+        place = "the script or tool that starts etcd"
+    remedy = f"set it to 'existing' in {place}, if that is possible" if place else _HARDEN
+    return Finding(
+        code="initial-cluster-state-new",
+        level="info" if place else "warning",  # several charts and installers cannot change the setting
+        subject=", ".join(member.name for member in members),
+        text=STATE_NEW_WARNING + remedy,
+        name="initial-cluster-state",
+    )
 
 
 def _member_findings(member: MemberEvidence, survey: Survey) -> list[Finding]:

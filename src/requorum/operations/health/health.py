@@ -58,7 +58,9 @@ def findings(
 
 def not_serving_findings(survey: Survey, proof: Proof | None) -> Iterator[Finding]:
     """Yield a finding that lists the members that are not serving. Unchecked members are ignored."""
-    warnings = [reason for reason in (reasons_of(proof) if proof else ()) if reason.code == "member-not-serving"]
+    if proof is None:
+        return
+    warnings = [reason for reason in reasons_of(proof) if reason.code == "member-not-serving"]
     listed = _member_list(survey)
     if warnings and listed:  # the proof also lacks a serving member whose host has no etcdctl
         unchecked = _not_checked(survey, listed)

@@ -146,29 +146,25 @@ def credentials_finding(problem: Problem) -> Finding:
 def cluster_findings(survey: Survey, verdict: Verdict, exclusions: Exclusions) -> Iterator[Finding]:
     """Yield findings for gaps in the inventory, and for cluster-wide problems that would block a rebuild."""
     powered_off = exclusions.powered_off
-    dbs = [member.readable_db for member in survey.members if member.readable_db]
     all_reachable = all(member.reachable for member in survey.members)
-    missing = ", ".join(name for name in verdict.unsurveyed if name not in powered_off) if all_reachable else ""
-    kubernetes = any(host.services or host.pods for host in survey.hosts) or any(
-        member.known_deployment and member.known_deployment.supervised for member in survey.members
-    )
-    no_control_plane = kubernetes and not any("control-plane" in host.roles for host in survey.hosts)
-    results: list[CheckResult] = [
-        ("members", "danger", missing and f"voting members are missing from the inventory: {missing}; add their hosts"),
-        ("programs", "danger", _join(versions.refusal(survey, survey.members, as_is=False)) if dbs else ""),
-        (
-            "no-control-plane",
-            "warning",
-            "the inventory lists no control-plane host, so a recovery would not stop API servers on other hosts"
-            * no_control_plane,
-        ),
-    ]
+    results: list[CheckResult] = []
+    if all_reachable and (missing := ", ".join(name for name in verdict.unsurveyed if name not in powered_off)):
+        text = f"voting members are missing from the inventory: {missing}; add their hosts"
+        results.append(("members", "danger", text))
+    if any(member.readable_db for member in survey.members):
+        results.append(("programs", "danger", _join(versions.refusal(survey, survey.members, as_is=False))))
+    if _lacks_control_plane(survey):
+        text = "the inventory lists no control-plane host, so a recovery would not stop API servers on other hosts"
+        results.append(("no-control-plane", "warning", text))
+    if not survey.members:
+        results.append(("members", "danger", "no member was checked"))
     unrecoverable = verdict.kind in (model.NOTHING, model.UNDECIDED) and not verdict.all_serving
-    results += [
-        ("members", "danger", "" if survey.members else "no member was checked"),
-        ("data", "danger", leftovers.refusal(survey) or (verdict.summary if unrecoverable and all_reachable else "")),
-        ("powered-off", "warning", f"not checked: {', '.join(powered_off)}" if powered_off else ""),
-    ]
+    if refusal := leftovers.refusal(survey):
+        results.append(("data", "danger", refusal))
+    elif unrecoverable and all_reachable:
+        results.append(("data", "danger", verdict.summary))
+    if powered_off:
+        results.append(("powered-off", "warning", f"not checked: {', '.join(powered_off)}"))
     for snapshot in survey.snapshots:
         if not snapshot.found and not snapshot.sound_db:
             reason = snapshot.db.unknown if isinstance(snapshot.db, Unknown) else "the file is damaged"
@@ -178,6 +174,14 @@ def cluster_findings(survey: Survey, verdict: Verdict, exclusions: Exclusions) -
         for name, level, text in results
         if text
     )
+
+
+def _lacks_control_plane(survey: Survey) -> bool:
+    """Return whether the hosts show signs of Kubernetes, but none of them has the control-plane role."""
+    kubernetes = any(host.services or host.pods for host in survey.hosts) or any(
+        member.known_deployment and member.known_deployment.supervised for member in survey.members
+    )
+    return kubernetes and not any("control-plane" in host.roles for host in survey.hosts)
 
 
 def loss_by_disaster(survey: Survey, verdict: Verdict, stored: BackupFreshness | None = None) -> dict[str, str]:
