@@ -44,7 +44,8 @@ def skipped_findings(survey: Survey) -> list[Finding]:
             f"searched, because {job.skipped}; check them, and supply one with `--snapshot HOST:PATH`",
         )
         for member in survey.members
-        for job in (member.known_around.backup_jobs if member.known_around else ())
+        if member.known_around
+        for job in member.known_around.backup_jobs
         if job.skipped
     ]
 

@@ -26,7 +26,9 @@ def data_dirs(survey: Survey) -> list[tuple[str, LeftoverDir]]:
     """Return each data dir once, with a host that can read it. The members on one machine all find the same ones."""
     found: dict[object, tuple[str, LeftoverDir]] = {}
     for member in survey.members:
-        for directory in member.known_around.folders if member.known_around else ():
+        if not member.known_around:
+            continue
+        for directory in member.known_around.folders:
             if directory.origin:
                 found.setdefault(_identity(directory), (member.host, directory))
     return [*found.values()]

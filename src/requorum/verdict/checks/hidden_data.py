@@ -157,9 +157,11 @@ def _hidden_finding(member: MemberEvidence, hiding: HidingMount, fix: str | Hint
 
 
 def _revision(member: MemberEvidence) -> str:
-    revision = (
-        member.known_tail.revision if member.known_tail else member.readable_db.revision if member.readable_db else 0
-    )
+    revision = 0
+    if member.known_tail:
+        revision = member.known_tail.revision
+    elif member.readable_db:
+        revision = member.readable_db.revision
     return f" (revision {revision})" if revision else ""
 
 

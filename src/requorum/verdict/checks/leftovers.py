@@ -319,7 +319,9 @@ def _unfinished_runs(survey: Survey) -> dict[str, list[tuple[MemberEvidence, Lef
     """
     by_run: dict[str, list[tuple[MemberEvidence, LeftoverRun]]] = {}
     for member in survey.members:
-        for run in member.known_around.runs if member.known_around else ():
+        if not member.known_around:
+            continue
+        for run in member.known_around.runs:
             by_run.setdefault(run.run, []).append((member, run))
     return {
         name: [(member, run) for member, run in records if run.half_done]

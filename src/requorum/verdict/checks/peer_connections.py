@@ -198,15 +198,17 @@ def _client_mismatch(member: MemberEvidence) -> Iterator[Finding]:
     """Warn if the server certificate lacks the client URL's host. etcd starts, and clients may use another name."""
     assert member.known_config
     url, path = urlsplit(member.known_config.advertised_client_url), member.known_config.server_certificate
-    for certificate in member.certificates if url.scheme == "https" and url.hostname else ():
-        if certificate.path == path and certificate.names and not covers(certificate, url.hostname or ""):
+    if url.scheme != "https" or not url.hostname:
+        return
+    for certificate in member.certificates:
+        if certificate.path == path and certificate.names and not covers(certificate, url.hostname):
             yield Finding(
                 code="certificate-name-mismatch",
                 level="warning",
                 subject=member.name,
                 text="the server certificate does not cover the member's client URL, so clients reject it there",
                 evidence=f"{path} is for {', '.join(certificate.names)}, not for {url.hostname}",
-                fix=renewal.reissue_advice(certificate, member, [url.hostname or ""]),
+                fix=renewal.reissue_advice(certificate, member, [url.hostname]),
             )
 
 

@@ -672,7 +672,11 @@ def _ran_after_skipping(member: MemberEvidence) -> bool:
     db, wal = member.sound_db, member.known_log
     if db is None or wal is None or not db.applied_index < db.consistent_index <= wal.last_index:
         return False
-    return "snap-ahead-of-db" in wal.refusal_codes or any(
+    if "snap-ahead-of-db" in wal.refusal_codes:
+        return True
+    if not member.known_around:
+        return False
+    return any(
         directory.member_id == wal.member_id and (directory.last_term, directory.last_index) > wal.last
-        for directory in (member.known_around.folders if member.known_around else ())
+        for directory in member.known_around.folders
     )

@@ -168,25 +168,20 @@ def _check_only_voter(member: MemberEvidence) -> Doubt | None:
 
 def _check_split(cluster: ClusterView, members: Sequence[MemberEvidence]) -> Doubt | None:
     head = cluster.head
+    if head is None:
+        return None
     others = [
         member
         for member in members
         if member.known_log and member.known_log.cluster_id == cluster.cluster_id and member is not head
     ]
-    split = find_forced_split(head, others) if head is not None else None
-    if split is None or head is None:
+    split = find_forced_split(head, others)
+    if split is None:
         return None
+    voters = len(split.former_voters)
     committed = max(split.index - 1, *(member.known_log.commit for member in others if member.known_log), 0)
-    lacking = sorted(
-        member.name
-        for member in others
-        if member.known_log
-        and member.known_log.member_id in split.former_voters
-        and member.known_log.end_is_read
-        and member.known_log.last_index < committed
-        and not find_forced_removals(member.known_log)[0]
-    )
-    if len(split.former_voters) - len(lacking) < majority(len(split.former_voters)):
+    lacking = sorted(member.name for member in others if _ends_before(member, committed, split))
+    if voters - len(lacking) < majority(voters):
         return Reason(
             "forced-member",
             f"{head.name} {split.description}; {join_names(lacking)} may have lost an unknown amount of data; "
@@ -195,14 +190,14 @@ def _check_split(cluster: ClusterView, members: Sequence[MemberEvidence]) -> Dou
     complete = voters_with_complete_wals(others, split.former_voters, initial_member_ids(members))
     ahead = [member for member in others if split.index and _continues_after_split(member, split, head)]
     not_ahead = complete - {member.known_log.member_id for member in ahead if member.known_log}
-    if ahead and len(split.former_voters) - len(not_ahead) >= majority(len(split.former_voters)):
+    if ahead and voters - len(not_ahead) >= majority(voters):
         return Reason(
             "forced-member",
             f"{head.name} {split.description}; {head.name} then became leader without a quorum of the former "
             "voters. It never received the newer entries stored on "
             f"{join_names(sorted(member.name for member in ahead))}",
         )
-    required = read_quorum(len(split.former_voters))
+    required = read_quorum(voters)
     if len(complete) >= required:
         return None
     return Reason(
@@ -210,6 +205,14 @@ def _check_split(cluster: ClusterView, members: Sequence[MemberEvidence]) -> Dou
         f"{head.name} {split.description}; this may have discarded acknowledged writes, and there are too few "
         f"complete WALs from former voters to rule that out ({len(complete)} found, {required} needed)",
     )
+
+
+def _ends_before(member: MemberEvidence, index: int, split: ForcedSplit) -> bool:
+    """Return whether a former voter's WAL is known to end before entry ``index``, and was not forced itself."""
+    wal = member.known_log
+    if wal is None or wal.member_id not in split.former_voters:
+        return False
+    return wal.end_is_read and wal.last_index < index and not find_forced_removals(wal)[0]
 
 
 def describe_forced_live_member(stopped: Sequence[MemberEvidence], serving: Sequence[MemberEvidence]) -> str:

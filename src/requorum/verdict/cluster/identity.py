@@ -135,23 +135,11 @@ def _find_copies(
     for member in members:
         if member.known_log and member.known_log.member_id:
             holders[member.known_log.cluster_id, member.known_log.member_id].append(member)
-    url_owners = {
-        url: member.name for member in members if member.known_config for url in member.known_config.peer_urls
-    }
-    # When hosts have exchanged their addresses, each disk still has the ID that is registered under its member's name.
-    self_named = {
-        member.name: peer_id
-        for (_, peer_id), group in holders.items()
-        for member in group
-        if len(group) == 1 and peer_id in peers and peers[peer_id].name == member.name
-    }
+    owners = _find_owners(members, holders, peers)
     copies: dict[str, str] = {}
     extra_copies: set[str] = set()
-    for (_, peer_id), group in holders.items():
-        urls = peers[peer_id].peer_urls if peer_id in peers else ()
-        owner = next((url_owners[url] for url in urls if url in url_owners), "")
-        if owner in self_named and self_named.get(group[0].name) == peer_id:
-            owner = group[0].name
+    for (cluster_id, peer_id), group in holders.items():
+        owner = owners[cluster_id, peer_id]
         names = ", ".join(member.name for member in group)
         for member in group:
             if member.known_config and owner and member.name != owner:
@@ -174,6 +162,33 @@ def _find_copies(
             )
         )
     return copies, frozenset(extra_copies)
+
+
+def _find_owners(
+    members: Sequence[MemberEvidence], holders: dict[tuple[int, int], list[MemberEvidence]], peers: dict[int, Peer]
+) -> dict[tuple[int, int], str]:
+    """Map each (cluster ID, member ID) of ``holders`` to the member that it belongs to, or to an empty string.
+
+    An ID belongs to the member that is configured with its peer URL.
+    """
+    url_owners = {
+        url: member.name for member in members if member.known_config for url in member.known_config.peer_urls
+    }
+    # When hosts have exchanged their addresses, each disk still has the ID that is registered under its member's name.
+    self_named = {
+        member.name: peer_id
+        for (_, peer_id), group in holders.items()
+        for member in group
+        if len(group) == 1 and peer_id in peers and peers[peer_id].name == member.name
+    }
+    owners = {}
+    for (cluster_id, peer_id), group in holders.items():
+        urls = peers[peer_id].peer_urls if peer_id in peers else ()
+        owner = next((url_owners[url] for url in urls if url in url_owners), "")
+        if owner in self_named and self_named.get(group[0].name) == peer_id:
+            owner = group[0].name
+        owners[cluster_id, peer_id] = owner
+    return owners
 
 
 def stale_members(member: MemberEvidence) -> list[Peer]:

@@ -198,7 +198,9 @@ def _dir_with_longer_copy(member: MemberEvidence, min_index: int = 0) -> str:
     """
     wal = member.known_log
     assert wal
-    for directory in member.known_around.folders if member.known_around and not is_running(member) else ():
+    if not member.known_around or is_running(member):
+        return ""
+    for directory in member.known_around.folders:
         same_member = (directory.cluster_id, directory.member_id) == (wal.cluster_id, wal.member_id)
         if same_member and directory.last_index > _end_index(member) and directory.last_index >= min_index:
             return directory.path

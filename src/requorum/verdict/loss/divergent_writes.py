@@ -62,7 +62,9 @@ def writes_in_leftover_dirs(cluster: ClusterView, last: int, survey: Survey) -> 
     ahead: list[DivergentWrites] = []
     overwritten: list[DivergentWrites] = []
     for member in survey.members:
-        for directory in member.known_around.folders if member.known_around and cluster.cluster_id else ():
+        if not member.known_around or not cluster.cluster_id:
+            continue
+        for directory in member.known_around.folders:
             if directory.cluster_id != cluster.cluster_id:
                 continue
             if diverged := _writes_in_diverged_dir(member, directory, cluster, survey):
@@ -215,22 +217,7 @@ def writes_on_other_timelines(
             for member in (*cluster.counted, *cluster.former_members)
             if member is not head and find_fork_point(member, head, forks)
         ]
-    groups: list[list[MemberEvidence]] = []
-    for member in diverging:
-        if member.known_log is None:
-            continue
-        group = next(
-            (
-                group
-                for group in groups
-                if is_on_timeline(member, group[0], forks) or is_on_timeline(group[0], member, forks)
-            ),
-            None,
-        )
-        if group is None:
-            groups.append([member])
-        else:
-            group.append(member)
+    groups = _group_by_timeline(diverging, forks)
     divergent = [
         DivergentWrites(
             names=(member.known_log.cut_off.path,),
@@ -246,9 +233,9 @@ def writes_on_other_timelines(
         for member in group:
             assert member.known_log
             overlaps = wals_overlap(member, head, forks)  # if not, the fork point has been purged
-            index = (
-                _earliest_possible_fork(member.known_log, head, find_fork_point(member, head, forks)) if overlaps else 1
-            )
+            index = 1
+            if overlaps:
+                index = _earliest_possible_fork(member.known_log, head, find_fork_point(member, head, forks))
             extents.append(
                 (index, *_timeline_extent(member, member.known_log, index, cluster, compared, overlaps=overlaps))
             )
@@ -262,6 +249,21 @@ def writes_on_other_timelines(
             )
         )
     return tuple(divergent)
+
+
+def _group_by_timeline(members: Sequence[MemberEvidence], forks: Sequence[Fork]) -> list[list[MemberEvidence]]:
+    """Group the members that have a WAL. Each joins the first group whose first member shares its timeline."""
+    groups: list[list[MemberEvidence]] = []
+    for member in members:
+        if member.known_log is None:
+            continue
+        for group in groups:
+            if is_on_timeline(member, group[0], forks) or is_on_timeline(group[0], member, forks):
+                group.append(member)
+                break
+        else:
+            groups.append([member])
+    return groups
 
 
 def _timeline_extent(

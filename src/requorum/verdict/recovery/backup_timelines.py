@@ -88,9 +88,11 @@ def _find_later_restore(snapshot: SnapshotEvidence, survey: Survey, cluster: Clu
     IDs, the index and the dates tell them apart, so those count for more than the revision.
     """
     own, db = _timeline_of(snapshot, survey), db_of(snapshot)
+    if not own:
+        return None
     current_ids = {member.known_log.member_id for member in cluster.counted if member.known_log}
     is_current = any(peer.id in current_ids for peer in db.peers)
-    for other in _snapshots_of(own, survey) if own else ():
+    for other in _snapshots_of(own, survey):
         other_db = db_of(other)
         if other_db.revision >= db.revision or not _peer_urls(other) & _peer_urls(snapshot):
             continue

@@ -78,7 +78,9 @@ def rejected_dbs(survey: Survey, cluster: ClusterView, baseline: LossBaseline) -
         own = last_resorts(member, Reason("db-contradicted", text))
         found += own
         ran = member.known_log is not None and member.known_log.last_index > (member.known_log.restored_at or 0)
-        for merged in survey.merged if ran and _matches_wal(member) else ():
+        if not ran or not _matches_wal(member):
+            continue
+        for merged in survey.merged:
             if merged.base == member.name and merged.follows in counted and merged.tail.revision > own[0].revision:
                 found.append(candidates.as_last_resort(replays.replay(merged, survey, cluster, baseline), own[0].count))
     return found

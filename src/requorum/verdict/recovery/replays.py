@@ -114,24 +114,24 @@ def unproven_replays(
     """
     trusted = trusted_merges(survey, cluster)
     bare_bases = {other.base_name: other for other in others if other.kind in (BARE_DB, SNAPSHOT)}
-    scans = [member.known_around for member in cluster.counted if member.known_around]
-    fetched = {file.path for scan in scans for file in scan.files if file.kind == STRAY_WAL}
+    counted = {member.name for member in cluster.counted}
+    fetched = _stray_wal_paths(cluster)
     for merged in survey.merged:
         bare, fit = bare_bases.get(merged.base), survey.fit_of(merged.base, merged.follows)
         copy = next((copy for copy in survey.wal_copies if copy.name == merged.follows), None)
         if merged in trusted or (merged.base and bare is None):
             continue
-        if copy is None and (fit is None or all(member.name != merged.follows for member in cluster.counted)):
+        if copy is None and (fit is None or merged.follows not in counted):
             continue
         candidate = replay(merged, survey, cluster, baseline)
         if bare and bare.last_resort:
             yield as_last_resort(candidate, bare.count)
-        elif copy and any(ends_at_archive(member, copy) for member in cluster.counted) and not copy.agrees_with:
+        elif copy and _only_adjoins(copy, cluster):
             why = "the members' WAL ends just before the archived entries, and the two have no entry in common"
-            yield as_last_resort(candidate, Loss.unknown(Reason("replay-unconfirmed", why)))
+            yield _as_unconfirmed(candidate, why)
         elif fit and not fit.confirmed:
             if copy is None or baseline.wal is None or copy.path in fetched:
-                yield as_last_resort(candidate, Loss.unknown(Reason("replay-unconfirmed", fit.why)))
+                yield _as_unconfirmed(candidate, fit.why)
         elif copy is None:
             yield candidate
         elif copy in extending_copies(survey, cluster):
@@ -139,6 +139,20 @@ def unproven_replays(
             yield replace(replay(merged, survey, cluster, extended), beyond_wals=True)
         elif bare or baseline.wal is None:
             yield _separate_replay(candidate, bare, copy, _find_rival(merged, bare, survey, baseline, others))
+
+
+def _stray_wal_paths(cluster: ClusterView) -> set[str]:
+    scans = [member.known_around for member in cluster.counted if member.known_around]
+    return {file.path for scan in scans for file in scan.files if file.kind == STRAY_WAL}
+
+
+def _only_adjoins(copy: WalCopy, cluster: ClusterView) -> bool:
+    """Return whether an archived WAL begins where a member's WAL ends, but agrees with no other WAL."""
+    return any(ends_at_archive(member, copy) for member in cluster.counted) and not copy.agrees_with
+
+
+def _as_unconfirmed(candidate: Candidate, why: str) -> Candidate:
+    return as_last_resort(candidate, Loss.unknown(Reason("replay-unconfirmed", why)))
 
 
 def assumed_restores(
@@ -156,7 +170,7 @@ def assumed_restores(
             candidate = replace(
                 candidate, id=fit.base + SINCE_RESTORE, since_restore=True, guessed=True, reached=reached
             )
-            yield as_last_resort(candidate, Loss.unknown(Reason("replay-unconfirmed", fit.why)))
+            yield _as_unconfirmed(candidate, fit.why)
 
 
 def replays_by_id(survey: Survey) -> dict[str, tuple[MergedWal, BaseFit | None]]:
@@ -204,22 +218,41 @@ def outlasts_members(merged: MergedWal, survey: Survey) -> bool:
 
 def _is_later(source: Source, merged: MergedWal, survey: Survey) -> bool:
     """Return whether a source may continue a replay, or is clearly newer than the data that the replay follows."""
+    if _may_continue(source, merged, survey):
+        return True
+    places = {(copy.host, copy.path) for copy in survey.wal_copies if copy.name == merged.follows}
+    return _follows_rebuild(source, places, survey) or _is_newer_backup(source, places, survey)
+
+
+def _may_continue(source: Source, merged: MergedWal, survey: Survey) -> bool:
+    """Return whether a source reaches a replay's last entry and revision, and is not known to mismatch its WAL."""
     fit = survey.fit_of(source.base, merged.follows)
     own = replays_by_id(survey).get(source.id)
     # An index in a WAL of another timeline says nothing about this one.
     replayed = source.to_index if own and _agree(own[0].follows, merged.follows, survey) else 0
-    reaches = fit and fit.kind != "mismatch" and max(fit.index, replayed) >= merged.tail.to_index
-    if reaches and source.revision >= merged.tail.revision:
-        return True
-    sound = [snapshot for snapshot in survey.snapshots if snapshot.sound_db]
-    places = {(copy.host, copy.path) for copy in survey.wal_copies if copy.name == merged.follows}
+    if not fit or fit.kind == "mismatch":
+        return False
+    return max(fit.index, replayed) >= merged.tail.to_index and source.revision >= merged.tail.revision
+
+
+def _follows_rebuild(source: Source, places: set[tuple[str, str]], survey: Survey) -> bool:
+    """Return whether a source was taken after a rebuild that set aside a WAL at one of ``places`` (host, path)."""
     date = backup_order.taken_at(source.db, source.modified)
-    for run in (run for member in survey.members if member.known_around for run in member.known_around.runs):
+    runs = [run for member in survey.members if member.known_around for run in member.known_around.runs]
+    for run in runs:
         # A finished rebuild has either replayed the WAL that it set aside, or discarded it with the operator's consent.
         replaced = run.state == "finished" and any(path.startswith(f"{run.path}/old") for _, path in places)
-        started = backup_order.parse_time(run.run) if replaced and run.rebuilt_cluster_id else None
+        if not replaced or not run.rebuilt_cluster_id:
+            continue
+        started = backup_order.parse_time(run.run)
         if started and date and date >= started and source.revision >= run.least_revision:
             return True
+    return False
+
+
+def _is_newer_backup(source: Source, places: set[tuple[str, str]], survey: Survey) -> bool:
+    """Return whether a source's base is newer than a backup whose WAL is at one of ``places`` (host, path)."""
+    sound = [snapshot for snapshot in survey.snapshots if snapshot.sound_db]
     return any(
         backup_order.is_newer(own, other)
         for own in sound

@@ -174,23 +174,35 @@ def doubt(backup: MissedBackup) -> Reason[Literal["snapshot-ahead"]]:
 
 def question(survey: Survey, known: Sequence[Finding], sources: Sequence[Source]) -> str:
     """Return why the operator must choose between a stored backup and other data, or an empty string."""
-    if sources and must_restore_elsewhere(survey, sources):
+    if not sources:
+        return ""
+    if must_restore_elsewhere(survey, sources):
         latest = survey.stores.elsewhere
         return describe_elsewhere(latest) if latest else rival_timelines.describe(survey.stores.timelines)
-    if sources and (backup := missed(survey, known)) and backup.is_danger:
-        db = next((snapshot.db for snapshot in survey.snapshots if snapshot.path == backup.path), None)
-        if backup.archive_is_ahead:
-            if not sources[0].loss.kept_until:
-                return "; ".join([describe(backup), *([db.unknown] if isinstance(db, Unknown) else unread(survey))])
-        elif not isinstance(db, Unknown):
-            has_writes = any(member.known_log and not member.known_log.blank for member in survey.members)
-            new_writes = (backup.wiped or backup.undecided) and has_writes
-            if new_writes or not _continues_disks(backup, known):
-                return describe(backup)
-        elif db.code != "archive-damaged" or not sources[0].from_snapshot:
-            return f"{describe(backup)}, but cannot be opened: {db.unknown}"
-    if survey.stores.rivals and sources and sources[0].db_origin == "stored-backup" and not sources[0].loss.known:
+    best, backup = sources[0], missed(survey, known)
+    if backup and backup.is_danger and (text := _ask_about_missed(survey, backup, known, best)):
+        return text
+    if survey.stores.rivals and best.db_origin == "stored-backup" and not best.loss.known:
         return f"the stores have backups of different Kubernetes clusters: {abridged(survey.stores.rivals)}"
+    return ""
+
+
+def _ask_about_missed(survey: Survey, backup: MissedBackup, known: Sequence[Finding], best: Source) -> str:
+    """Return why the operator must choose between a missed backup and the best source, or an empty string."""
+    db = next((snapshot.db for snapshot in survey.snapshots if snapshot.path == backup.path), None)
+    if backup.archive_is_ahead:
+        if best.loss.kept_until:
+            return ""
+        problems = [db.unknown] if isinstance(db, Unknown) else unread(survey)
+        return "; ".join([describe(backup), *problems])
+    if isinstance(db, Unknown):
+        if db.code == "archive-damaged" and best.from_snapshot:
+            return ""
+        return f"{describe(backup)}, but cannot be opened: {db.unknown}"
+    has_writes = any(member.known_log and not member.known_log.blank for member in survey.members)
+    new_writes = (backup.wiped or backup.undecided) and has_writes
+    if new_writes or not _continues_disks(backup, known):
+        return describe(backup)
     return ""
 
 
