@@ -7,6 +7,7 @@ from dataclasses import dataclass, replace
 from datetime import UTC, datetime
 from fnmatch import fnmatchcase
 from pathlib import Path
+from typing import TYPE_CHECKING
 
 from requorum.base.errors import NoSource, Refused, RequorumError, UsageError
 from requorum.base.messages.hint import Hint, join_hints
@@ -14,7 +15,7 @@ from requorum.base.messages.long_lists import abridged
 from requorum.base.messages.reasons import Reason, add_warnings
 from requorum.base.messages.suggestion import suggest
 from requorum.base.serialization.times import format_time
-from requorum.base.shell.shellwords import quote, repeated
+from requorum.base.shell.shellwords import quote
 from requorum.features.backups.for_runs import other_hosts
 from requorum.features.objects.rewind import backups
 from requorum.features.objects.rewind.finder import FIRST_WRITE, Finder, out_of_reach
@@ -50,6 +51,10 @@ from requorum.survey.readers import bases
 from requorum.survey.snapshots.places import on_this_machine
 from requorum.verdict.checks import refusals
 from requorum.verdict.recovery import stores
+
+if TYPE_CHECKING:
+    from requorum.features.objects.commands.dating import Dated
+    from requorum.features.objects.times import Moment
 
 __all__ = ["restore"]
 
@@ -227,17 +232,24 @@ def _plan(
         plan = add_warnings(replace(plan, stores=search), *stored.caveats, *archive_warnings)
     # A hint cannot name the data by a revision that is not exact. The archive may grow until ``latest`` is repeated.
     is_latest = stored and snapshot.rpartition("/")[2] == LATEST and at is None and request.at_time is None
-    if plan.restore and (is_latest or (route and not route.source.revision_exact)):
-        point = () if request.at_time is None else ("--at", datetime.fromtimestamp(request.at_time, UTC).isoformat())
-        selector = (
-            *filter(None, [request.snapshot]),
-            *point,
-            *repeated("--timeline", filter(None, [request.timeline])),
-        )
-        plan = replace(plan, restore=replace(plan.restore, selector=selector))
+    is_inexact = route and not route.source.revision_exact
+    if plan.restore and (is_latest or is_inexact):
+        plan = replace(plan, restore=replace(plan.restore, selector=_selector(request)))
     if choices.drop_leased_keys:
         plan = leased_keys.with_drop(plan)
     return plans.complete(world, judged, access.check_for_recovery(plan, judged.survey, world.connections))
+
+
+def _selector(request: Request) -> tuple[str, ...]:
+    """Return the arguments that name the data as the request did: by snapshot, time and timeline."""
+    args = []
+    if request.snapshot:
+        args.append(request.snapshot)
+    if request.at_time is not None:
+        args += ["--at", datetime.fromtimestamp(request.at_time, UTC).isoformat()]
+    if request.timeline:
+        args += ["--timeline", request.timeline]
+    return tuple(args)
 
 
 def _snapshot_places(access: ClusterAccess) -> list[str]:
@@ -353,7 +365,8 @@ def _plan_at_time(access: ClusterAccess, request: Request, time: float) -> PlanR
         return _plan(access, request, snapshot, stored, at)
 
     members = [host.name for host in access.inventory.hosts if "etcd" in host.roles]
-    sources, inputs = [snapshot] if snapshot else [LIVE, *members], Inputs(where=access.where)
+    sources = [snapshot] if snapshot else [LIVE, *members]
+    inputs = Inputs(where=access.where)
     if found is None:
         try:
             moment = queries.moment(sources, inputs, time)
@@ -364,11 +377,13 @@ def _plan_at_time(access: ClusterAccess, request: Request, time: float) -> PlanR
 
     choice, dated = found
     coverage = coverage if dated.gap else ""
-    locked = bool(dated.index or dated.base.manifest.recipients) and not (access.where.identities or snapshot)
+    needs_key = bool(dated.index or dated.base.manifest.recipients)
+    locked = needs_key and not access.where.identities and not snapshot
     advice = "the stores have data from that time; add `--identity FILE` to use it" if locked else ""
     own = None
     # An archive that goes on past the time has every entry that the members have.
-    if not snapshot and (locked or dated.unread or not (dated.index and dated.moment.enclosed)):
+    archive_suffices = not locked and not dated.unread and dated.index and dated.moment.enclosed
+    if not snapshot and not archive_suffices:
         try:
             own = queries.moment(sources, inputs, time)
         except RequorumError as err:
@@ -381,9 +396,7 @@ def _plan_at_time(access: ClusterAccess, request: Request, time: float) -> PlanR
                 err.hint = join_hints([err.advice, Hint("to use the stores' older data instead, run ", from_stores)])
                 raise
             access.where.tell(f"note: the members' data is not used: {err.message}")
-    # In a tie, the archive wins because it takes the users back too, and a backup loses because the members need no key.
-    prefers_archive = dated.index and not dated.unread
-    if own and (locked or (own.is_after(dated.moment) if prefers_archive else not dated.moment.is_after(own))):
+    if own and (locked or _prefers_members(own, dated)):
         try:
             return plan(None, own.revision, own.note, coverage, advice or dated.unread)
         except Refused as err:
@@ -391,6 +404,13 @@ def _plan_at_time(access: ClusterAccess, request: Request, time: float) -> PlanR
                 raise
             access.where.tell(f"note: the stores are used instead: {err.message}")
     return plan(choice, dated.cut_at, dated.moment.note, coverage, dated.unread)
+
+
+def _prefers_members(own: "Moment", dated: "Dated") -> bool:
+    """Return whether to restore the members' state ``own`` instead of the stored one. The later state wins."""
+    if dated.index and not dated.unread:
+        return own.is_after(dated.moment)  # in a tie, the archive wins because it takes the users back too
+    return not dated.moment.is_after(own)  # in a tie, a backup loses because the members need no key
 
 
 def _has_db(access: ClusterAccess, request: Request) -> bool:

@@ -42,36 +42,18 @@ def copy_backups(
         ids = {copy.entry.id for copy in copies}
         backups = [backup for backup in history.backups if backup.id in ids]
         verified = [backup for backup in backups if backup.copies[0].verified]
-        if not verified and copies[0].entry.unsigned:
-            raise NoSource(
-                f"{copies[0].entry.id} has no valid signature",
-                changed=replication.UNCHANGED,
-                hint=f"if it is yours, run `{shellwords.requorum('backup', 'sign', copies[0].entry.id)}` first",
-            )
         if not verified:
-            needs_key = backups and backups[0].manifest.recipients and not (access and access.where.identities)
-            command = "backup", "verify", copies[0].entry.id, *(("--identity", "FILE") if needs_key else ())
-            raise NoSource(
-                f"{copies[0].entry.id} is not verified"
-                if name
-                else f"no backup in {join_names(store.url for store in sources)} is verified",
-                changed=replication.UNCHANGED,
-                hint=f"run `{shellwords.requorum(*command)}` first",
-            )
+            has_identity = bool(access and access.where.identities)
+            raise _unverified_error(copies[0], backups, sources, named=bool(name), has_identity=has_identity)
         there = list_whole(destination, target.cluster)
         if replication.copy_signatures(listings, (stored.key for stored in there.objects), there, destination):
             there = list_whole(destination, target.cluster)  # the originals were signed after an earlier copy
         present, both = there.loaded, listing.history_of({**listings, destination: there})
         theirs = listing.history_of({destination: there}).backups
-        unverified = len(ids) - len(verified)
         wanted = replication.of_same_cluster(verified, theirs, both, destination)
         earlier = [copy.entry.id for copy in present.values() if copy.entry.complete]
         empty_stores.observe(destination, target.cluster, earlier)
-        notes = [] if earlier else [f"this starts a new store for {target.cluster} in {destination.url}"]
-        if not earlier and (
-            nearby := empty_stores.suggest_other(destination, target.cluster, [s.url for s in sources])
-        ):
-            notes.append(nearby)
+        notes = [] if earlier else _new_store_notes(destination, target.cluster, sources)
         replication.copy_records(listings, there, destination)
         results = []
         for backup in reversed(wanted):
@@ -83,14 +65,45 @@ def copy_backups(
         failed = {result.id for result in results if result.result == "failed"}
         bases = [backup for backup in wanted if backup.id not in failed]
         objects, problems = _copy_archive([*listings], history, bases, backups, destination)
-    for count, what in (
-        (unverified, "not verified or not signed" if history.unsigned else "not verified"),
-        (len(verified) - len(wanted), "of another cluster"),
-    ):
-        if count:
-            notes.append(f"left out {format_count(count, 'backup that is', 'backups that are')} {what}")
+    if unverified := len(ids) - len(verified):
+        notes.append(_left_out(unverified, "not verified or not signed" if history.unsigned else "not verified"))
+    if foreign := len(verified) - len(wanted):
+        notes.append(_left_out(foreign, "of another cluster"))
     report = BackupChange(cluster=target.cluster, copies=tuple(results), notes=tuple(notes), archive_objects=objects)
     return with_warnings(report, [*warnings, *problems])
+
+
+def _unverified_error(
+    first: StoredBackup, backups: Sequence[Backup], sources: Sequence[Store], *, named: bool, has_identity: bool
+) -> NoSource:
+    """Return the error for a selection without a verified backup. ``first`` is its first copy."""
+    backup_id = first.entry.id
+    if first.entry.unsigned:
+        return NoSource(
+            f"{backup_id} has no valid signature",
+            changed=replication.UNCHANGED,
+            hint=f"if it is yours, run `{shellwords.requorum('backup', 'sign', backup_id)}` first",
+        )
+    command = ["backup", "verify", backup_id]
+    if backups and backups[0].manifest.recipients and not has_identity:
+        command += ["--identity", "FILE"]
+    urls = join_names(store.url for store in sources)
+    return NoSource(
+        f"{backup_id} is not verified" if named else f"no backup in {urls} is verified",
+        changed=replication.UNCHANGED,
+        hint=f"run `{shellwords.requorum(*command)}` first",
+    )
+
+
+def _new_store_notes(destination: Store, cluster: str, sources: Sequence[Store]) -> list[str]:
+    notes = [f"this starts a new store for {cluster} in {destination.url}"]
+    if nearby := empty_stores.suggest_other(destination, cluster, [store.url for store in sources]):
+        notes.append(nearby)
+    return notes
+
+
+def _left_out(count: int, what: str) -> str:
+    return f"left out {format_count(count, 'backup that is', 'backups that are')} {what}"
 
 
 def _copy_archive(

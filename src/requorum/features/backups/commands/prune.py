@@ -165,9 +165,10 @@ def _read_identity(access: ClusterAccess) -> tuple[set[int], set[str]]:
         lambda host: survey_member(host, access.connections[host.name], None, in_full=False),
         [host for host in access.inventory.hosts if "etcd" in host.roles],
     )
-    for member in members if CHECK not in access.where.ignored_checks else ():
-        if found := next(iter(missing_mounts(member)), hiding_mount(member)):  # the backups may be all that is left
-            raise hidden_data.refusal(member.name, found, changed="nothing was deleted")
+    if CHECK not in access.where.ignored_checks:
+        for member in members:  # if a member's data is hidden, the backups may be all that is left
+            if found := next(iter(missing_mounts(member)), hiding_mount(member)):
+                raise hidden_data.refusal(member.name, found, changed="nothing was deleted")
     ids = {member.known_log.cluster_id for member in members if member.known_log} - {0}
     urls = {url for member in members if (config := known(member.config)) for url in config.peer_urls}
     if not ids and not urls:

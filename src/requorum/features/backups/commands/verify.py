@@ -56,9 +56,10 @@ def verify(
         selected, checker.warnings = open_named(selected)
     for failure in failures:
         checker.warn("backup-copy-not-checked", f"a store was not checked: {failure.message}")
-    for store in target.stores if not failures else ():
-        if all(copy.entry.store is not store for copy in selected):
-            checker.warn("backup-copy-not-checked", f"{store.url} has no complete copy of {selected[0].entry.id}")
+    if not failures:
+        for store in target.stores:
+            if all(copy.entry.store is not store for copy in selected):
+                checker.warn("backup-copy-not-checked", f"{store.url} has no complete copy of {selected[0].entry.id}")
     copies = []
     for copy in selected:
         copies.append(checker.check(copy))

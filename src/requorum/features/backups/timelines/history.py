@@ -132,7 +132,9 @@ class History:
         """
         if name != LATEST:
             return selection.by_name(self.copies, name)
-        for backup in self.backups if among is None else among:
+        if among is None:
+            among = self.backups
+        for backup in among:
             if backup.usable:
                 return backup.copies
         raise NoSource("no usable backup was found", hint=selection.LIST_HINT)

@@ -45,25 +45,40 @@ def run(
             working("reading the disks in full")
             judged, choices = survey_as_chosen(cluster, choices, salvage=True)
         saved, blockers = plans.load(records, task.cluster.name), Blockers(cluster, judged)
-        last = results.load(records, "recover", task.cluster.name)
-        last = last if saved and last and last.approval and last.approval.digest == saved.digest else None
+        last = _last_attempt(records, task.cluster.name, saved)
         if result := _other_run(task, blockers, saved) or _own_run(task, blockers, saved, last):
             return result
         if judged.verdict.has_quorum:
             if saved and judged.verdict.all_serving:
                 records.delete("saved-plan", task.cluster.name)
             return _serving(task, judged, blockers)
-        used = bool(saved and blockers.standing(saved.plan.run).hosts) or bool(last and last.state == "recovered")
-        chosen = _still_chosen(cluster, judged, saved.proposal) if saved and task.choices is None and not used else None
+        if saved and _was_used(saved, last, blockers):
+            saved = None  # a used plan is not offered again
+        chosen = None
+        if saved and task.choices is None:
+            chosen = _still_chosen(cluster, judged, saved.proposal)
         try:
             judged, proposal = chosen or (judged, _propose(cluster, judged, choices))
         except RequorumError as err:
-            if saved and saved.proposal.choices.args and task.choices == NO_CHOICES and not used:
+            if saved and saved.proposal.choices.args and task.choices == NO_CHOICES:
                 records.delete("saved-plan", task.cluster.name)
             return _without_plan(task, judged, blockers, err, _find_alternatives(cluster, judged, choices))
-        if not saved or used or (last and last.finished) or not _is_current(saved.proposal, proposal, judged):
+        if not saved or (last and last.finished) or not _is_current(saved.proposal, proposal, judged):
             saved = plans.store(records, task.cluster.name, proposal)
     return _with_plan(task, judged, saved)
+
+
+def _last_attempt(records: Records, cluster: str, saved: SavedPlan | None) -> ClusterResult | None:
+    """Return the result of the cluster's last "recover" task, if that task was approved for the saved plan."""
+    last = results.load(records, "recover", cluster)
+    if saved and last and last.approval and last.approval.digest == saved.digest:
+        return last
+    return None
+
+
+def _was_used(saved: SavedPlan, last: ClusterResult | None, blockers: Blockers) -> bool:
+    """Return whether a saved plan's run has reached a host or has recovered the cluster."""
+    return bool(blockers.standing(saved.plan.run).hosts or (last and last.state == "recovered"))
 
 
 def _propose(cluster: ClusterAccess, judged: SurveyAndVerdict, choices: Choices) -> Proposal:

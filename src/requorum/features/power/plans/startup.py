@@ -235,11 +235,10 @@ def wrong_clocks(survey: Survey) -> dict[str, str]:
 def start_blockers(survey: Survey, names: Collection[str]) -> Iterator[str]:
     """Yield the reasons why the named members cannot be started safely. Problems with their data are not included."""
     members = [member for member in survey.members if member.name in names]
-    for reason, hint in (
-        (settings.refusal(survey, members), versions.refusal(survey, members, as_is=True)) if members else ()
-    ):
-        if reason:
-            yield f"{reason} ({hint})"
+    if members:
+        for reason, hint in (settings.refusal(survey, members), versions.refusal(survey, members, as_is=True)):
+            if reason:
+                yield f"{reason} ({hint})"
     if not any(map(is_manageable, survey.members)):
         yield "cannot determine how any member is deployed; run `requorum check --ready` for details"
     for member in members:
