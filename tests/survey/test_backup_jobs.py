@@ -37,6 +37,14 @@ SCRIPTS = {
     '. "$(dirname "$0")/settings"\neval "$ETCDCTL snapshot save \'$WHERE/s.db\'"': ["/my backups/s.db*"],
     "HOME=/h\nIFS=,\netcdctl snapshot save ~/s.db": ["/h/s.db*"],
     "consul snapshot save /b/not-etcd.snap": [],
+    "D=/b\r\netcdctl snapshot save $D/s.db\r": ["/b/s.db*"],
+    "ssh db <<END\nD=/b\netcdctl snapshot save \\$D/s.db\nEND": ["/b/s.db*"],
+    "D=/b/$(hostname)/\netcdctl snapshot save ${D%/}/s.db": ["/b/*/s.db*"],
+    "for n in a b; do up $n && D=/b/$n && break; done\netcdctl snapshot save $D/s.db": ["/b/*/s.db*"],
+    "n=1\nuntil etcdctl snapshot save /b/$n.db; do n=$((n + 1)); done": ["/b/1.db*", "/b/*.db*"],
+    'save() { etcdctl snapshot save "$1/s.db"; }\nETCDCTL_API=3 save /b': ["/b/s.db*"],
+    'etcdctl snapshot save /b/s.db || log_error "etcdctl snapshot save failed"': ["/b/s.db*"],
+    "D=/d\nweekly && D=/w\na && A=1\nb && B=1\netcdctl snapshot save $D/s.db": ["/w/s.db*", "/d/s.db*"],
 }
 
 
@@ -54,6 +62,20 @@ def test_a_script_leads_to_its_snapshots(tmp_path, script, patterns):
     table = "0 3 * * * root test -x ROOT/save && flock -n /run/lock ROOT/save /argument >> /var/log/x 2>&1"
     jobs = find(tmp_path, {"etc/cron.d/job": table, "save": script, "settings": "WHERE='/my backups'"})
     assert [(job.pattern, bool(job.skipped)) for job in jobs] == [(pattern, not pattern) for pattern in patterns]
+
+
+@pytest.mark.parametrize(
+    "loop",
+    [
+        "while [ $# -gt 0 ]; do case $1 in -d) D=$2; shift;; -k) shift;; esac; shift; done",
+        "while getopts :vk:d: o; do case $o in d) D=$OPTARG;; k) K=$OPTARG;; esac; done; shift $((OPTIND - 1))",
+    ],
+)
+@pytest.mark.parametrize(("options", "directory"), [("", "/default"), ("-v -k 3 -d /chosen", "/chosen")])
+def test_the_options_of_a_job_choose_its_directory(tmp_path, loop, options, directory):
+    script = f"D=/default\n{loop}\netcdctl snapshot save $D/s.db"
+    jobs = find(tmp_path, {"etc/crontab": f"@daily root ROOT/save {options}", "save": script})
+    assert [job.pattern for job in jobs] == [f"{directory}/s.db*"]
 
 
 @pytest.mark.parametrize(

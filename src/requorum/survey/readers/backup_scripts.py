@@ -15,8 +15,8 @@ from dataclasses import replace
 
 from requorum.base.shell.expansion import UNKNOWN, State
 from requorum.base.shell.interpreter import Interpreter
-from requorum.base.shell.syntax import Block, Node, Simple
-from requorum.base.shell.words import SHELLS, Opaque, simple_commands, unquote
+from requorum.base.shell.syntax import Block, Loop, Node, Simple
+from requorum.base.shell.words import ASSIGNMENT, SHELLS, Opaque, simple_commands, unquote
 
 MAX_SCRIPT_BYTES = 1 << 16
 MAX_SCRIPTS = 16
@@ -27,11 +27,13 @@ MAX_PATHS = 4
 _PATH = ("/usr/local/sbin", "/usr/local/bin", "/usr/sbin", "/usr/bin")
 _VALUE_FLAGS = ("--endpoints", "--cacert", "--cert", "--key", "--user", "--password", "--write-out", "-w")
 _SAVES = re.compile(r"^[^#\n]*\bsnapshot\W{1,6}save\b", re.MULTILINE)
+_PRINTS = re.compile(r"echo|printf|logger|_*(log|log_\w+|die|err|error|warn|info)")
+"""The commands that only print a message. A script may take its logging functions from a file that was not read."""
 _ARCHIVE = re.compile(r"\.(t?gz|t?xz|t?zstd?|bz2|zip|tar|age|gpg)$")
 
 
 def read_text(path: str) -> str:
-    """Return the start of a regular text file, or an empty string for anything else."""
+    """Return the start of a regular text file with Unix line endings, or an empty string for anything else."""
     try:
         if not stat.S_ISREG(os.stat(path).st_mode):
             return ""
@@ -39,7 +41,7 @@ def read_text(path: str) -> str:
             raw = file.read(MAX_SCRIPT_BYTES)
     except (OSError, ValueError):
         return ""
-    return "" if b"\0" in raw else raw.decode(errors="replace")
+    return "" if b"\0" in raw else raw.decode(errors="replace").replace("\r\n", "\n")
 
 
 def find_targets(script: str, home: str) -> list[str]:
@@ -73,13 +75,25 @@ class _Search(Interpreter):
         self._depth -= 1
 
     def _parse(self, text: str) -> Block:
+        text = re.sub(r"(\$\{\w+)%+/\}", r"\1}", text)  # a glob is the same with or without a final slash
         try:
             return super()._parse(text)
         except (Opaque, RecursionError):
             return _line_by_line(text)
 
     def _distinct(self, states: Iterable[State]) -> list[State]:
-        return super()._distinct(replace(state, succeeded=None) for state in states)[:MAX_PATHS]
+        """Choose the paths to follow. Those that differ in a file name come before those that differ only otherwise."""
+        paths = list(states)
+        for state in paths:
+            state.succeeded = None
+        paths = super()._distinct(paths)
+        if len(paths) <= MAX_PATHS:
+            return paths
+        first: dict[object, State] = {}
+        for state in paths:
+            names = frozenset(item for item in state.variables.items() if "/" in "".join(item[1]))
+            first.setdefault((state.leaving, state.directory, names), state)
+        return super()._distinct([*first.values(), *paths])[:MAX_PATHS]
 
     def _node(self, node: Node, state: State) -> list[State]:
         try:
@@ -87,13 +101,48 @@ class _Search(Interpreter):
         except Opaque:
             return [state]
 
+    def _loop(self, loop: Loop, state: State) -> list[State]:
+        """Follow a loop until it has consumed its arguments, and then for up to two rounds.
+
+        The second round shows the values that the first one computes, such as a counter.
+        """
+        if loop.variable:
+            state.assign(loop.variable, UNKNOWN)
+        state.output = None if state.output is None else UNKNOWN
+        states = [state]
+        ends = self._round(loop, states)
+        while consumed := [end for end in ends if _size(end) < _size(states[0])]:
+            states = consumed
+            ends = self._round(loop, states)
+        changed = [end for end in ends if end not in states]
+        return self._distinct([*states, *ends, *self._round(loop, changed[:1])])
+
+    def _round(self, loop: Loop, states: list[State]) -> list[State]:
+        ends = self._block(loop.body, states)
+        return [replace(end, leaving="") if end.leaving == "break" else end for end in ends]
+
     def _simple(self, node: Simple, state: State) -> list[State]:
+        name = "".join(node.words[:1])
+        if name == "echo" and state.output is None and not re.search(r"\$\(|`", "".join(node.words)):
+            return [state]  # most statements of a long script print messages
+        if name == "shift" and "OPTIND" in "".join(node.words):
+            return [state]  # _take_option() has removed the options
+        program = next((word for word in node.words if not ASSIGNMENT.match(word)), name)
+        if program != name and program in state.functions:  # as in `ETCDCTL_API=3 save`
+            start = node.words.index(program)
+            return self._block((Simple(node.words[:start]), Simple(node.words[start:], node.outputs)), [state])
         archives = [path for path in node.outputs if _ARCHIVE.search(unquote(path))]
         words = node.words[1:] if node.words[:1] == ("eval",) and len(node.words) > 2 else node.words
         return super()._simple(Simple((*words, *archives)), state)
 
     def _call(self, words: list[str], state: State) -> list[State]:
         return super()._call([*map(_as_glob, words)] if words[0] == "eval" else words, state)
+
+    def _builtin(self, words: list[str], state: State) -> bool:
+        if words[0] == "getopts" and len(words) == 3:
+            _take_option(words[1], words[2], state)
+            return True
+        return super()._builtin(words, state)
 
     def _read(self, path: str) -> str:
         if path not in self._scripts and len(self._scripts) < MAX_SCRIPTS:
@@ -113,7 +162,7 @@ class _Search(Interpreter):
         words = [*map(_as_glob, words)]
         if state.output is not None:
             state.output += _output_of(words)
-        if not words or words[0] in ("echo", "printf", "logger"):
+        if not words or _PRINTS.fullmatch(words[0]):
             return
         child = replace(child, output=None, functions={})
         if inline := _inline_script(words):
@@ -163,9 +212,31 @@ def _as_glob(word: str) -> str:
     return re.sub(f"[*{UNKNOWN}]+", "*", word)[:MAX_LINE]
 
 
+def _size(state: State) -> int:
+    """Return the length of the arguments, which shrinks with each option that a loop consumes."""
+    return len(" ".join(state.arguments))
+
+
+def _take_option(letters: str, variable: str, state: State) -> None:
+    """Apply ``getopts``, and remove the option from the arguments. ``variable`` is empty after the last option."""
+    program, *rest = state.arguments
+    letter = value = ""
+    if rest and re.match(r"-\w", rest[0]):
+        option = rest.pop(0)
+        letter, value = option[1], option[2:]
+        if f"{letter}:" in letters:
+            value = value or (rest.pop(0) if rest else "")
+        elif value:
+            rest.insert(0, f"-{value}")
+    state.arguments = (program, *rest)
+    state.assign(variable, letter)
+    state.assign("OPTARG", value)
+
+
 def _line_by_line(text: str) -> Block:
     """Return the commands in the order of the text. A line in another language then does not hide the rest."""
     commands = []
+    text = text.replace("\\$", "$")  # a here-document leaves these variables to the shell that reads it
     for line in text.replace("\\\n", " ").splitlines():
         try:
             commands += [*simple_commands(line[:MAX_LINE])]
