@@ -48,3 +48,13 @@ def test_the_real_store_next_to_a_mistyped_one_is_named(sites, tmp_path):
     assert [note["text"].split()[0] for note in report["notes"]] == [str(real)]
     site.configure(stores=[real, tmp_path / "srv/etdc", tmp_path / "srv/etcd2"])
     assert site.json("backup", "create", "--no-verify")["notes"] == []
+
+
+def test_a_list_tells_a_missing_directory_from_an_empty_one(sites, tmp_path):
+    requorum, store = sites(start=False).requorum, tmp_path / "mount/etcd"
+    words = "backup", "list", "--store", store
+    assert [it["missing"] for it in requorum.json(*words, code=0)["stores"]] == [True]
+    (line,) = requorum(*words, code=0).out.splitlines()
+    assert f"{store} does not exist" in line
+    store.mkdir(parents=True)
+    assert [it["missing"] for it in requorum.json(*words, code=0)["stores"]] == [False]

@@ -5,6 +5,7 @@ import random
 
 import pytest
 
+from requorum.features.backups import empty_stores
 from requorum.features.backups.stores.base import CHUNK_BYTES, Missing, StoreError
 from requorum.features.backups.stores.opening import open_stores
 from requorum.features.backups.stores.s3 import PART_BYTES
@@ -110,6 +111,12 @@ def test_concurrent_writers_and_deleters(store):
 
     parallel_map(work, range(12))
     assert keys(store) == ["shared"]
+
+
+def test_only_a_directory_can_be_missing(store):
+    store.put("a/b", [b"x"])
+    assert not empty_stores.is_missing(store)
+    assert empty_stores.is_missing(store.relative("absent")) != store.url.startswith("s3:")
 
 
 def test_a_store_reaches_the_directories_around_it(store):

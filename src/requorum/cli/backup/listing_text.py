@@ -29,12 +29,19 @@ def print_list(report: BackupList, *, wide: bool) -> None:
     """Print a table of backups, and then how far the latest can be trusted."""
     screen = console.console()
     subject = f"backups of {report.cluster}" if report.cluster else "backups"
-    subject += f" in {join_names(store.store for store in report.stores if not store.problem)}"
+    for store in report.stores:
+        if store.missing:
+            screen.print(f"The directory {store.store} does not exist. Check its path, and that its disk is mounted.")
+    read = [store.store for store in report.stores if not (store.problem or store.missing)]
+    if not read:
+        return
+    subject += f" in {join_names(read)}"
     if not report.backups:
         if any(store.parent for store in report.stores):
             return  # a warning names the right store
         gone = any(reason.code == "backups-gone" for reason in report.warning_reasons)
-        advice = "" if gone else " To take one, run `requorum backup create`."  # it would hide a missing mount
+        may_be_unmounted = gone or any(store.missing for store in report.stores)  # a new backup would hide that
+        advice = "" if may_be_unmounted else " To take one, run `requorum backup create`."
         screen.print(f"There are no {subject}.{advice}")
         return
     screen.print(f"The {subject}:")

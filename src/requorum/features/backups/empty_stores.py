@@ -14,7 +14,7 @@ from requorum.base.messages.reasons import Reason
 from requorum.base.runtime.state import default_store_directory, file_key, state_directory
 from requorum.base.shell import shellwords
 from requorum.features.backups import catalog, readme
-from requorum.features.backups.stores.base import Store, StoreError
+from requorum.features.backups.stores.base import Missing, Store, StoreError
 from requorum.hosts.system import files
 
 _MAX_CANDIDATES = 5
@@ -49,6 +49,15 @@ def observe(store: Store, cluster: str, ids: Collection[str]) -> list[Reason]:
         f"they were removed on purpose, run `{shellwords.join(['rm', record])}`"
     )
     return [Reason(code="backups-gone", subject=store.url, text=text)]
+
+
+def is_missing(store: Store) -> bool:
+    """Return whether a store's directory is known not to exist. The default store has none until its first backup."""
+    try:
+        store.directories()
+    except StoreError as err:
+        return isinstance(err, Missing) and Path(store.url) != default_store_directory()
+    return False
 
 
 def had_backups(store: Store, cluster: str) -> bool:

@@ -218,7 +218,9 @@ def _read_store(store: Store, cluster: str, name: str) -> _Reading:
         return _Reading(ListedStore(store=store.url, problem=err.message), error=err)
     others = sorted({entry.cluster for entry in entries if entry.complete} - {cluster})
     gone = empty_stores.observe(store, cluster, [entry.id for entry in ours if entry.complete])
-    return _Reading(ListedStore(store=store.url, other_clusters=tuple(others), parent=parent), listing, gone=gone)
+    missing = not objects and empty_stores.is_missing(store)
+    listed = ListedStore(store=store.url, other_clusters=tuple(others), parent=parent, missing=missing)
+    return _Reading(listed, listing, gone=gone)
 
 
 def _describe(copies: Sequence[StoredBackup]) -> ListedBackup:

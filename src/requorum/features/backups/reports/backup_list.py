@@ -55,13 +55,15 @@ class ListedBackup:
 class ListedStore:
     """A store. ``problem`` is why it could not be read, and ``other_clusters`` are the other names in it.
 
-    ``parent`` is the store to name instead, if this is only the directory of a cluster or a backup.
+    ``parent`` is the store to name instead, if this is only the directory of a cluster or a backup. ``missing`` is set
+    if its directory does not exist, as with a disk that is not mounted.
     """
 
     store: str
     problem: str = ""
     other_clusters: tuple[str, ...] = ()
     parent: str = ""
+    missing: bool = False
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)

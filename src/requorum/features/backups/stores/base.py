@@ -89,7 +89,10 @@ class Store(Protocol):
         """Delete an object, if it exists. Return True if the store is known to keep it as a hidden version."""
 
     def directories(self) -> list[str]:
-        """Return the sorted names of the directories at the top of the store, without listing their contents."""
+        """Return the sorted names of the directories at the top of the store, without listing their contents.
+
+        Raises Missing if the store is a directory that does not exist.
+        """
 
     def relative(self, name: str) -> "Store | None":
         """Return the store in the directory ``name``, or for ``..`` the one above, if any. It shares this one's login."""
@@ -151,6 +154,8 @@ def file_error(url: str, verb: str, key: str, error: OSError) -> StoreError:
     message = f"{url}: cannot {verb} {key or 'the store'}: {reason[:1].lower()}{reason[1:]}"
     if error.errno == errno.ENOENT and verb == "read":
         return Missing(f"{url}: {key} is missing")
+    if error.errno == errno.ENOENT and verb == "open":
+        return Missing(f"{url}: the directory does not exist")
     if error.errno in (errno.EACCES, errno.EPERM, errno.EROFS):
         return Denied(message, hint="check the owner, mode and mount options of the store's directory")
     full = error.errno in (errno.ENOSPC, errno.EDQUOT)

@@ -91,7 +91,7 @@ class DirectoryStore:
 
     def directories(self) -> list[str]:
         """List the directories at the top."""
-        with self._errors("list", ""), os.scandir(self._root) as entries:
+        with self._errors("open", ""), os.scandir(self._root) as entries:
             return sorted(entry.name for entry in entries if entry.is_dir())
 
     def relative(self, name: str) -> "DirectoryStore | None":

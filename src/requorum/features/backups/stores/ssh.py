@@ -132,7 +132,7 @@ class SshStore:
 
     def directories(self) -> list[str]:
         """List the directories at the top."""
-        with self._errors("list", ""):
+        with self._errors("open", ""):
             return sorted(os.fsdecode(self._run(_DIRECTORIES, f"{self._root}/")).splitlines())
 
     def relative(self, name: str) -> "SshStore | None":
