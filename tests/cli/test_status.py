@@ -10,6 +10,7 @@ import pytest
 
 from requorum.operations.support.blockers import run_age
 
+from . import clusters, history
 from .process import finding_codes
 
 
@@ -144,3 +145,19 @@ def test_a_run_is_resumed_with_the_inventory_of_the_current_directory(requorum, 
 @pytest.mark.parametrize("run", ["", "manual", "99991231-235959-abcd", "20261399-000000-abcd"])
 def test_a_name_without_a_past_time_has_no_age(run):
     assert run_age(run) is None
+
+
+@pytest.mark.etcd
+@pytest.mark.slow
+def test_no_cleanup_is_suggested_until_the_cluster_has_a_leader(requorum, one):
+    def suggested(command):
+        return [step["argv"][1] for step in requorum.json(command, "-i", one.inventory)["next"]]
+
+    clusters.corrupt_wal(one.first)
+    run = history.recover(requorum, one)
+    assert suggested("status") == ["cleanup"]
+    assert requorum.json("rollback", run.name, *run.yes)["running"] == []
+    assert suggested("status") == suggested("survey")[:1] == ["recover"]
+    (command,) = {tuple(words(item)) for item in items(requorum, one)}
+    requorum(*command, *run.yes, code=(0, 3))
+    assert set(suggested("status")) == {"cleanup"}

@@ -60,7 +60,7 @@ def status(world: ClusterAccess, *, powered_off: Sequence[str] = (), options: Se
     responds.
     """
     assessment = surveys.assess(surveys.survey_hosts(world, (), powered_off, in_full=False))
-    blockers = Blockers(world, assessment, options)
+    blockers = Blockers(world, assessment, options, powered_off)
     listings = parallel_map(lambda host: _list_host(blockers, host), assessment.survey.hosts)
     blockers.note_neighbours({run for listing in listings for run in listing.pins})
     items = blockers.items()
@@ -257,7 +257,7 @@ def _cleanup_command(blockers: Blockers, run: str, host: str) -> str | Hint | No
     if run in rolled_back.writes_by_run(blockers.survey) and not blockers.standing(run).forgotten:
         return blockers.typed("rollback", run, "--undo")  # cleanup refuses until these writes are restored
     if run and not blockers.standing(run).forgotten:
-        return blockers.typed("cleanup", run)
+        return blockers.before_cleanup or blockers.typed("cleanup", run)
     if not blockers.has_quorum or any(lock.run == run for lock in blockers.locks if run):
         # These files may be the only copy of the data, and they identify the owner of the lock.
         return blockers.typed("check") if blockers.has_quorum else blockers.typed("survey", "--verify")

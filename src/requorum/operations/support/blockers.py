@@ -5,6 +5,7 @@ import re
 import time
 from collections.abc import Collection, Iterator, Sequence
 from dataclasses import replace
+from functools import cached_property
 
 from requorum.base.messages.hint import Hint
 from requorum.base.messages.suggestion import suggest
@@ -32,9 +33,17 @@ class Blockers:
 
     - ``judged``: a current survey of the cluster, with its verdict.
     - ``options``: the command-line options that select these hosts. They are appended to suggested commands.
+    - ``powered_off``: the hosts or members that are known to be powered off.
     """
 
-    def __init__(self, world: ClusterAccess, judged: SurveyAndVerdict, options: Sequence[str] = ()) -> None:
+    def __init__(
+        self,
+        world: ClusterAccess,
+        judged: SurveyAndVerdict,
+        options: Sequence[str] = (),
+        powered_off: Sequence[str] = (),
+    ) -> None:
+        self._powered_off = tuple(powered_off)
         self.world, self.survey, self.verdict, self.options = world, judged.survey, judged.verdict, options
         self.has_quorum = judged.verdict.has_quorum
         self.places = traces.member_layouts(self.survey)
@@ -257,6 +266,14 @@ class Blockers:
     def way_back(self, member: str) -> str | Hint:
         """Return the command that puts a member back in service."""
         return self.typed(*(word for word in next_step.for_member(self._facts(), member).args if word != "--"))
+
+    @cached_property
+    def before_cleanup(self) -> Hint | None:
+        """The command to run instead of a cleanup, if the cluster has no leader."""
+        if self.has_quorum:
+            return None
+        command = next_step.before_cleanup(self.situation(NO_ANSWERS.choose(powered_off=self._powered_off)))
+        return self.typed(*command.args) if command else None
 
     def _all_reachable(self) -> bool:
         return not self.verdict.unsurveyed and all(member.reachable for member in self.survey.members)

@@ -94,6 +94,17 @@ def for_member(now: Situation, member: str) -> Suggestion:
     return command if command.args[:1] == ("recover",) and not command.needs else proposals.survey_again(now)
 
 
+def before_cleanup(now: Situation) -> Suggestion | None:
+    """Return the requorum command to run instead of a cleanup, or None if the cluster has a leader.
+
+    Without a leader, the data that a run has set aside may be the only data that etcd can start from.
+    """
+    if gates.members_with_leader(now.survey):
+        return None
+    command = next_action(now).command
+    return command if command.args and not command.needs else proposals.survey_again(now)
+
+
 _RULES: tuple[Callable[[Situation], Action | None], ...] = (
     # Whatever the state of the members
     blockers.run_has_failed,
