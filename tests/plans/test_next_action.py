@@ -276,3 +276,18 @@ def test_data_that_was_found_on_a_host_neither_replaces_the_backup_nor_is_replac
     told = after_text(ask, after_text(ask, found, "/wrong.db"), "/right.db")
     assert told.choices.snapshots == ("host3:/var/lib/etcd", "/right.db")
     assert isinstance(action_for(survey, answers=told), Run)
+
+
+@pytest.mark.parametrize(
+    ("parts", "code"), [(["place"], "layout-unknown"), (["place", "config", "deployment"], "config-unknown")]
+)
+def test_no_restore_is_proposed_while_a_data_dir_is_unknown(parts, code):
+    def action_with(**changes):
+        gone = Unknown(code="absent", unknown="gone")
+        first, second, last = (changed(stopped(number), db=gone, log=gone) for number in ALL)
+        survey = cluster(first, second, changed(last, **changes))
+        return action_for(replace(survey, stores=replace(survey.stores, others=("old/20260101T000000Z-abcdef",))))
+
+    assert runs(action_with())[0] == "restore"
+    fix = action_with(data_dir="", **dict.fromkeys(parts, Unknown(code="failed", unknown="it cannot be read")))
+    assert (fix.refusal.code, fix.command.args[0]) == (code, "survey")

@@ -154,3 +154,23 @@ def test_a_restore_onto_a_new_cluster_ends_with_the_previewed_count(sites, bumpe
     assert site.json("restore", "latest", "--dry-run")["restore"]["discarded"]["at_most"] == writes
     assert site.json("restore", "latest", *site.yes)["restore"]["discarded"]["at_most"] == writes
     assert site.served() == keys
+
+
+def test_a_survey_suggests_a_restore_only_once_the_data_dir_is_known(sites, tmp_path):
+    old, new = sites(), sites(start=False)
+    for site in (old, new):
+        site.configure(stores=[tmp_path / "store"])
+    old.back_up()
+    old.cut()
+
+    def suggested():
+        findings = new.json("survey", code=(0, 1, 3, 6))["verdict"]["findings"]
+        (text,) = [finding["text"] for finding in findings if finding["code"] == "backup-other-cluster"]
+        return text.split("`")[1].split()[1:3]
+
+    new.cluster.replace_in_config(new.cluster.first, "\ndata-dir:", "\n#data-dir:")
+    assert suggested() == ["survey", "--verify"]
+    new.cluster.replace_in_config(new.cluster.first, "\n#data-dir:", "\ndata-dir:")
+    command = suggested()
+    assert command[0] == "restore"
+    new.json(*command, "--dry-run")

@@ -65,10 +65,22 @@ def gaps(survey: Survey) -> Iterator[tuple[_GapCode, str, str]]:
             yield "wal-archive-not-read", archive.backup, f"cannot open the WAL archive after it: {archive.problem}"
         elif archive.problem:
             yield "wal-archive-gap", archive.backup, describe_gap(archive)
-    if others := survey.stores.others:
-        command = shellwords.requorum("restore", *other_backup(survey))
-        text = f"backups with another name or other peer URLs are not used ({abridged(others)})"
-        yield "backup-other-cluster", "cluster", f"{text}; if they are this cluster's, run `{command}`"
+    if survey.stores.others:
+        yield "backup-other-cluster", "cluster", _describe_others(survey)
+
+
+def _describe_others(survey: Survey) -> str:
+    """Say which backups were not matched to the cluster. A restore needs the data dir of every member."""
+    others = abridged(survey.stores.others)
+    unknown = [it.name for it in survey.members if it.reachable and not (it.absent or it.data_dir)]
+    if unknown:
+        return (
+            f"backups that could not be matched to this cluster are not used ({others}); no backup can be restored "
+            f"while the data dir of {abridged(unknown)} is unknown, so fix that and run `requorum survey --verify`"
+        )
+    command = shellwords.requorum("restore", *other_backup(survey))
+    text = f"backups with another name or other peer URLs are not used ({others})"
+    return f"{text}; if they are this cluster's, run `{command}`"
 
 
 def describe_gap(archive: ArchivedWal) -> str:

@@ -110,6 +110,16 @@ def recovery_refusal(now: Situation, source: str = "") -> RequorumError | None:
     return None
 
 
+def fix_unknown_setup(now: Situation) -> Fix | None:
+    """Return the fix for a member whose settings or data dir are unknown, for which any restore would be refused."""
+    try:
+        gates.check_restore(now.survey, now.verdict, None, now.exclusions)
+    except RequorumError as err:
+        if err.code in ("config-unknown", "deployment-unknown", "layout-unknown"):
+            return fix_refusal(now, err, survey_again(now, "repair"))
+    return None
+
+
 def replacement_refusal(now: Situation, member: str) -> RequorumError | None:
     try:
         replace_plan(now.survey, now.verdict, member, run=_TRIAL, bin_dir=now.bin_dir, exclusions=now.exclusions)

@@ -14,6 +14,7 @@ from requorum.plans.guidance.rules.proposals import (
     fix_failing_start,
     fix_refusal,
     fix_stores,
+    fix_unknown_setup,
     fix_unread,
     offer_once,
     powered_off_args,
@@ -184,6 +185,8 @@ def latest_data_is_elsewhere(now: Situation) -> Action | None:
     evidence = now.survey.stores
     if now.choices.source or not stores.must_restore_elsewhere(now.survey, now.verdict.sources):
         return None
+    if fix := fix_unknown_setup(now):
+        return fix
     preview = suggest("restore", "latest", "--dry-run", *powered_off_args(now), purpose="preview the restore")
     if not evidence.undecided:
         question = "Restore that backup on these hosts? The cluster there must be stopped."
@@ -212,7 +215,7 @@ def no_data_is_usable(now: Situation) -> Action | None:
         purpose = "if that backup is this cluster's"
         preview = suggest("restore", *stores.other_backup(now.survey), "--dry-run", purpose=purpose)
         if offer := offer_once(now, preview, "A store has a backup under another name. Is that this cluster's?"):
-            return replace(offer, previewed=True)
+            return fix_unknown_setup(now) or replace(offer, previewed=True)
     refusal = recovery_refusal(now) or NoSource(verdict.summary)
     command = survey_again(now, "repair")
     if verdict.kind == model.NOTHING or verdict.sources:
