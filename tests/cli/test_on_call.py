@@ -1,5 +1,6 @@
 """The interactive ``on-call`` guide on a real terminal."""
 
+import json
 import re
 import shutil
 import socket
@@ -395,6 +396,23 @@ def test_recovery_ends_by_offering_to_replace_a_member_that_stays_fenced(requoru
     assert code == 3, shown
     assert f"{clone.name} stays fenced until it is replaced: " in shown
     assert lost_writes(three) == []
+
+
+def test_the_offered_replacement_knows_which_hosts_are_powered_off(requorum, etcd_dir, tmp_path):
+    five = clusters.crash(tmp_path / "five", 5, etcd_dir, "five", 100)
+    try:
+        clone = clusters.most_lagging(five)
+        original, *_, off = (member for member in five.members if member != clone)
+        shutil.rmtree(clone.data_dir)
+        shutil.copytree(original.data_dir, clone.data_dir)
+        replacement = (f"Replace {clone.name} now? [y/N]", "y"), (") to continue", five.confirm)
+        words = "recover", "-i", five.inventory, "--powered-off", off.name
+        code, shown = dialogue(requorum, words, *consent(five.confirm), *replacement)
+        assert code == 3, shown
+        plans = [json.loads(path.read_text()) for path in requorum.state.glob("runs/*/plan.json")]
+        assert [off.name in plan["powered_off"] for plan in plans] == [True, True]
+    finally:
+        five.end()
 
 
 @pytest.mark.root

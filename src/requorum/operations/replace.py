@@ -15,6 +15,7 @@ from requorum.reports.plan import PlanReport
 from requorum.reports.runs import Recovery
 from requorum.reports.survey import SurveyAndVerdict
 from requorum.runs.engine import runbook
+from requorum.runs.state import journal as journals
 from requorum.runs.support import live_guard
 from requorum.verdict.checks import refusals
 
@@ -76,6 +77,16 @@ def replace(
         )
         operator.gate(text, planned.plan.cluster)
     return recover.start_run(planned, world, operator)
+
+
+def still_powered_off(access: ClusterAccess, recovery: Recovery) -> tuple[str, ...]:
+    """Return the names that were powered off for ``recovery``, and that a replacement after it can resolve.
+
+    A rebuild drops the powered-off members from the cluster, so only their hosts still have a name.
+    """
+    listed = {host.name for host in access.inventory.hosts}
+    off = journals.load_plan(recovery.run).powered_off
+    return tuple(name for name in off if name in listed or recovery.verdict != "rebuild")
 
 
 def _finish_rollback(

@@ -113,7 +113,9 @@ def recover(
             if click.confirm("\n" + terminal_console.printable(f"Replace {fenced.member} now?"), err=True):
                 from requorum.operations import replace  # it loads all of `check`
 
-                code = render_run.report_recovery(replace.replace(access, fenced.member, operator), output) or code
+                off = replace.still_powered_off(access, recovery)
+                replaced = replace.replace(access, fenced.member, operator, powered_off=off)
+                code = render_run.report_recovery(replaced, output) or code
         _suggest_backups(access, output)
     return code
 
