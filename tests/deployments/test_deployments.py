@@ -66,14 +66,14 @@ MAY_ASK = {
 """The files that may ask which kind of deployment they have, besides the kinds' own. Others read a trait."""
 OPTIONAL_ACTIONS = {
     "process": {"check_syntax", "original_paths", "parked_file"},
-    "systemd": set(),
+    "systemd": {"start_blocker"},
     "container": {"mounted_paths"},
     "existing-container": {"as_before_run", "mounted_paths", "stop_failing_starts"},
     "static-pod": {
         *("as_before_run", "check_syntax", "original_paths", "parked_file", "read_file"),
-        *("mounted_paths", "read_kubelet", "with_probes"),
+        *("mounted_paths", "read_kubelet", "start_blocker", "with_probes"),
     },
-    "workload": {"provide_storage", "start_hazard", "stop_refusal", "storage_of", "takeover_refusal"},
+    "workload": {"provide_storage", "start_blocker", "start_hazard", "stop_refusal", "storage_of", "takeover_refusal"},
 }
 """What each driver overrides. A misspelled name would silently select the default."""
 IMPLEMENTATIONS: tuple[

@@ -33,6 +33,16 @@ def read_ahead(host: Connection, paths: Sequence[str]) -> None:
     batching.read_ahead(host, *(partial(files.read_head, Path(path), MAX_BYTES + 1) for path in paths))
 
 
+def presume(host: Connection, path: Path | str, content: bytes) -> None:
+    """Tell a pipeline what :func:`read` will return for a file that the caller has just written."""
+    batching.presume(host, partial(files.read_head, Path(path), MAX_BYTES + 1), content)
+
+
+def resolve(host: Connection, path: Path | str) -> Path:
+    """Return a path without links. Most paths have none."""
+    return batching.expect(Path(path), host, files.resolve, Path(path))
+
+
 def check_size(raw: bytes, path: str) -> None:
     """Raise OverLimit if ``raw`` exceeds :data:`MAX_BYTES`."""
     if len(raw) > MAX_BYTES:

@@ -20,6 +20,7 @@ from requorum.deployments.storage import Storage
 from requorum.deployments.systemd.values import UnitSpec
 from requorum.deployments.values import AnySpec, Deployment
 from requorum.deployments.workload.values import WorkloadSpec
+from requorum.hosts import batching
 from requorum.hosts.connection import Connection
 from requorum.hosts.system import ownership
 from requorum.hosts.system.ending import Ending
@@ -231,4 +232,7 @@ def denied_paths(host: Connection, deployment: Deployment, config: MemberConfig)
     if deployment.user in _UNRESTRICTED_USERS:
         return []
     data_dir, wal_dir = Path(config.data_dir), Path(config.wal_dir)
-    return host.call(ownership.find_denied, data_dir, wal_dir, deployment.user, in_container=bool(deployment.image))
+    in_container = bool(deployment.image)
+    return batching.expect(
+        [], host, ownership.find_denied, data_dir, wal_dir, deployment.user, in_container=in_container
+    )

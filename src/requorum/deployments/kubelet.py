@@ -190,9 +190,8 @@ class Kubelet:
 def read(host: Connection) -> Kubelet:
     """Return the settings that kubelet would start with, using kubeadm's defaults for any that are not set."""
     usual = [partial(files.check_exists, Path(path)) for path in (CONFIG, *SOCKETS)]
-    batching.read_ahead(host, partial(systemd.show_units, [UNIT]), partial(files.read_file, _HOST_NAME), *usual)
-    (unit,) = host.call(systemd.show_units, [UNIT])
-    return from_unit(host, unit)
+    batching.read_ahead(host, unitfile.reading(UNIT), partial(files.read_file, _HOST_NAME), *usual)
+    return from_unit(host, unitfile.show(host, UNIT))
 
 
 def from_unit(host: Connection, unit: Unit) -> Kubelet:

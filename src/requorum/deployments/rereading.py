@@ -2,7 +2,6 @@
 
 import contextlib
 from dataclasses import dataclass, replace
-from functools import partial
 from pathlib import Path
 
 from requorum.base.errors import RequorumError
@@ -81,9 +80,8 @@ def find_rewritten(host: Connection, deployment: Deployment, run: str) -> list[R
     """Return the files whose originals ``run`` keeps, except for those that were deleted or replaced by a fence."""
     found = []
     originals = original_paths(host, deployment, run)
-    batching.read_ahead(host, *(partial(files.check_exists, original) for original in originals.values()))
     for path, original in originals.items():
-        if host.call(files.check_exists, original):
+        if batching.expect(False, host, files.check_exists, original):
             with contextlib.suppress(FileNotFoundError):
                 found.append(Rewritten(path=path, original=original, content=read_file(host, deployment, path)))
     return found
@@ -92,8 +90,7 @@ def find_rewritten(host: Connection, deployment: Deployment, run: str) -> list[R
 @kinds.driver_may_override
 def original_paths(host: Connection, deployment: Deployment, run: str) -> dict[Path, Path]:
     """Return, for each file that ``run`` may rewrite, where it would keep the original."""
-    batching.read_ahead(host, *(partial(files.resolve, Path(name)) for name in files_of(deployment)))
-    paths = (host.call(files.resolve, Path(name)) for name in files_of(deployment))
+    paths = (hostfile.resolve(host, name) for name in files_of(deployment))
     return {path: files.aside_path(path, run) for path in paths}
 
 

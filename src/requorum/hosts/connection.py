@@ -11,19 +11,21 @@ from pathlib import Path
 from typing import IO, ParamSpec, Protocol, Self, TypeVar
 
 from requorum.base.errors import Unreachable
+from requorum.base.runtime import barrier
 from requorum.base.shell import shell_scripts
 from requorum.hosts import activity, trace
 from requorum.hosts.credentials import Credentials
 from requorum.hosts.parallel import parallel_map
 from requorum.hosts.remote import EARLIER_WORK, HELLO_SECONDS, Notify, RemoteConnection, send_agent
 from requorum.hosts.rpc import bundle
-from requorum.hosts.rpc.batcher import Call
 from requorum.hosts.rpc.client import Channel, Interpreters
+from requorum.hosts.rpc.request import Call
 from requorum.hosts.shell.connection import Shell, session_tag
 from requorum.hosts.shell.root_shells import RootShells
 from requorum.hosts.ssh import client, logins
 from requorum.hosts.ssh.address import Address
 from requorum.hosts.system import capabilities, files, flock
+from requorum.hosts.timeouts import is_repeatable
 
 P = ParamSpec("P")
 T = TypeVar("T")
@@ -86,6 +88,8 @@ class LocalConnection:
 
     def call(self, function: Callable[P, T], *args: P.args, **kwargs: P.kwargs) -> T:
         """Call the function in this process."""
+        if not is_repeatable(function):
+            barrier.settle()
         with trace.call(self.name, function, args):
             return function(*args, **kwargs)
 
@@ -142,6 +146,7 @@ class SshConnection(RemoteConnection):
         channel = self._connect()
         with trace.call(self.name, function, args):
             if isinstance(channel, Shell):
+                barrier.settle()
                 return channel.call(function, *args, **kwargs)
             result: T = self.batcher.call(channel, Call(function, args, kwargs))
             return result
@@ -272,7 +277,7 @@ class SshConnection(RemoteConnection):
     def _hold(self, path: str) -> None:
         channel = self._connect()
         if not isinstance(channel, Shell):
-            self._hold_with_agent(channel, path)
+            super()._hold(path)
         elif path not in self._locked_paths:
             self._hold_without_python(channel, [path])
 

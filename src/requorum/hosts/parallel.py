@@ -10,6 +10,8 @@ import threading
 from collections.abc import Callable, Iterable, Iterator
 from typing import Generic, TypeVar
 
+from requorum.base.runtime import barrier
+
 T = TypeVar("T")
 R = TypeVar("R")
 
@@ -26,6 +28,7 @@ class Task(Generic[R]):
     """
 
     def __init__(self, function: Callable[[], R], *, daemon: bool = False) -> None:
+        barrier.settle()
         self._finished = threading.Event()
         self._error: BaseException | None = None
         threading.Thread(target=self._run, args=(function,), daemon=daemon or None).start()

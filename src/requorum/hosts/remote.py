@@ -8,11 +8,13 @@ from pathlib import Path
 from typing import IO, Any, ParamSpec, TypeVar
 
 from requorum.base.errors import Locked
+from requorum.base.runtime import barrier
 from requorum.hosts import activity, trace
 from requorum.hosts.credentials import Credentials
 from requorum.hosts.rpc import bundle
-from requorum.hosts.rpc.batcher import Batcher, Call
+from requorum.hosts.rpc.batcher import Batcher
 from requorum.hosts.rpc.client import Channel, read_greeting
+from requorum.hosts.rpc.request import Call
 from requorum.hosts.ssh import client
 from requorum.hosts.ssh.address import Address
 from requorum.hosts.system import files, flock
@@ -114,9 +116,8 @@ class RemoteConnection(abc.ABC):
             flock.wait(self.name, lambda: channel.call(flock.acquire, (path,), {}), self._notify)
 
     def _hold(self, path: str) -> None:
-        channel = self._connect()
-        assert isinstance(channel, Channel)
-        self._hold_with_agent(channel, path)
+        with activity.waiting(self.name, lambda: EARLIER_WORK):
+            flock.wait(self.name, lambda: self.call(flock.acquire, path), self._notify)
 
     def hold(self, path: str) -> None:
         """Lock ``path`` on the host, and reacquire the lock after every reconnection."""
@@ -131,6 +132,7 @@ class RemoteConnection(abc.ABC):
     @contextlib.contextmanager
     def read_from(self, path: str, offset: int) -> Iterator[IO[bytes]]:
         """Open a file on the host for reading, starting at byte ``offset``."""
+        barrier.settle()
         reading = self._reader(path, offset)
         with activity.waiting(self.name, lambda: f"read {path}"), reading as stream:
             yield stream
@@ -138,6 +140,7 @@ class RemoteConnection(abc.ABC):
     @contextlib.contextmanager
     def append_to(self, path: str) -> Iterator[IO[bytes]]:
         """Open a file on the host for appending."""
+        barrier.settle()
         self._connect()
         with (
             activity.waiting(self.name, lambda: f"write {path}"),

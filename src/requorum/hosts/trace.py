@@ -9,6 +9,7 @@ from pathlib import Path
 
 from requorum.hosts import activity
 from requorum.hosts.system import commands
+from requorum.hosts.timeouts import call_timeout
 
 _LOG = logging.getLogger("requorum.calls")
 _LOGGABLE = re.compile(r"/\S*|\S+\.service|https?://[^\s@]+")
@@ -25,11 +26,11 @@ def call(host: str, function: Callable[..., object], args: Sequence[object]) -> 
 
 @contextlib.contextmanager
 def together(host: str, calls: Sequence[tuple[Callable[..., object], Sequence[object]]]) -> Iterator[None]:
-    """Log the calls that one request sends, and show the first as the host's current activity during the block."""
+    """Log the calls that one request sends, and show the slowest as the host's current activity during the block."""
     if len(calls) > 1 and _LOG.isEnabledFor(logging.DEBUG):
         listed = "; ".join(shlex.join(_loggable_args(*it)) for it in calls)
         _LOG.debug("in one request: %s", listed, extra={"host": host})
-    with activity.waiting(host, lambda: _describe_call(*calls[0])):
+    with activity.waiting(host, lambda: _describe_call(*max(calls, key=lambda it: call_timeout(it[0])))):
         yield
 
 

@@ -16,6 +16,7 @@ from pathlib import Path
 from typing import IO
 
 from requorum.base.errors import RequorumError
+from requorum.hosts import batching
 from requorum.hosts.connection import Connection
 from requorum.hosts.parallel import Task, parallel_map
 from requorum.hosts.system import files, peer_transfer
@@ -93,14 +94,26 @@ def copy_directly(
     source: Peer, path: str, targets: Sequence[tuple[Peer, str]], sha256: str, on_progress: ProgressCallback
 ) -> list[Peer]:
     """Copy a file directly from one member's host to others. Return the targets for which the copy failed."""
-    size = source.host.call(files.read_size, path)
     token = secrets.token_bytes(peer_transfer.TOKEN_BYTES)
-    try:
-        port = source.host.call(
-            peer_transfer.serve_file, path, source.address, source.port, source.tls, token, len(targets)
-        )
-    except RequorumError:
+
+    def serve() -> tuple[int, int]:
+        measure = batching.later(source.host, files.read_size, path)
+        try:
+            port = source.host.call(
+                peer_transfer.serve_file, path, source.address, source.port, source.tls, token, len(targets)
+            )
+        except RequorumError:
+            port = 0
+        return measure(), port
+
+    size, port = batching.pipelined(source.host, serve)
+    if not port:
         return [peer for peer, _ in targets]
+
+    def download(peer: Peer, part: Path, target: Path) -> bool:
+        arguments = source.address, port, peer.tls, token, part, size
+        digest = batching.expect(sha256, peer.host, peer_transfer.download_file, *arguments)
+        return peer.host.call(files.finish_transfer, part, target, sha256, digest)
 
     def fetch(peer: Peer, target: str) -> bool:
         part = files.partial_path(Path(target))
@@ -108,17 +121,18 @@ def copy_directly(
         watch = threading.Thread(target=_report_progress, args=(peer.host, part, size, ended, on_progress), daemon=True)
         watch.start()
         try:
-            digest = peer.host.call(peer_transfer.download_file, source.address, port, peer.tls, token, part, size)
-            return peer.host.call(files.finish_transfer, part, Path(target), sha256, digest)
+            return batching.pipelined(peer.host, functools.partial(download, peer, part, Path(target)))
         except (RequorumError, OSError):
             return False
         finally:
             ended.set()
 
+    arrived = [False]
     try:
         arrived = parallel_map(lambda pair: fetch(*pair), targets)
     finally:
-        source.host.call(peer_transfer.stop_serving, port)
+        if not all(arrived):  # the server stops by itself after its last receiver
+            source.host.call(peer_transfer.stop_serving, port)
     return [peer for (peer, _), done in zip(targets, arrived, strict=True) if not done]
 
 

@@ -3,9 +3,11 @@
 import dataclasses
 import secrets
 from collections.abc import Callable, Sequence
+from functools import partial
 
 from requorum.hosts.connection import Connection
 from requorum.hosts.location import Location
+from requorum.hosts.parallel import in_background
 from requorum.survey.compare import db_ahead_of_wal, dbs, inflated_dbs, restores, snapshot_timelines, wals
 from requorum.survey.compare.combine import Combinations, combine
 from requorum.survey.datafiles.files import DataFiles
@@ -86,16 +88,20 @@ def _compare_members(
 
     open_path = files.open
     members = restores.add_writes_since_restore(members, connection_of)
-    forks = wals.find_forks(members, connection_of)
-    members = inflated_dbs.verify_outliers(members, connection_of)
-    if any(member.known_live for member in members):
+    is_live = any(member.known_live for member in members)
+    with in_background(partial(wals.find_forks, members, connection_of)) as found_forks:
+        verified = inflated_dbs.verify_outliers(members, connection_of)
+        with_origins = verified if is_live else restores.add_initial_revisions(verified, connection_of)
+    members, forks = verified, found_forks.result()
+    if is_live:
         members = inflated_dbs.mark_reapplied(members, connection_of, forks=forks)
         comparable = inflated_dbs.without_reapplied(members, forks)
         disjoint = wals.compare_disjoint(comparable, connection_of, forks, live=True)
         timelines = snapshot_timelines.group(snapshots, open_path, needed=False, in_full=in_full)
         return ComparisonResults(members=members, forks=forks, disjoint=disjoint, snapshot_timelines=timelines)
     members = db_ahead_of_wal.align_dbs_ahead_of_wal(members, connection_of, forks)
-    members = restores.add_initial_revisions(members, connection_of)
+    # The origins depend on each db's applied index, which the alignment rarely changes.
+    members = with_origins if [*members] == [*verified] else restores.add_initial_revisions(members, connection_of)
     comparisons = dbs.compare_all(members, connection_of, snapshots, connection_of, in_full=in_full)
     members = inflated_dbs.mark_reapplied(members, connection_of, comparisons, forks)
     if in_full:

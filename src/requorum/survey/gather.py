@@ -32,12 +32,16 @@ from requorum.survey.datafiles.files import DataFiles, files_of
 from requorum.survey.evidence.advice import advice_for
 from requorum.survey.evidence.bases import KnownRestore
 from requorum.survey.evidence.codes import NO_DATA_CODES
+from requorum.survey.evidence.leftovers import Leftovers
 from requorum.survey.evidence.model import (
     Certificate,
+    DbEvidence,
     HostEvidence,
     LiveEvidence,
     LogEvidence,
     MemberEvidence,
+    ProcessEvidence,
+    ReplayResult,
     Survey,
     Unknown,
 )
@@ -112,7 +116,7 @@ def survey_hosts(
             listing.wait()
         return expand_supplied(names, backups)
 
-    with batching.remembering(*(connections[host.name] for host in hosts), read_only=True):
+    with batching.remembering(*(connections[host.name] for host in hosts)):
         members, host_evidence, given = _run_together(member_jobs, host_jobs, snapshot_job)
         members = _read_again_while_starting(members, member_jobs, connections)
         members = distribution.recognize(members, hosts, connections)
@@ -129,11 +133,11 @@ def survey_hosts(
         measured = Task(partial(start_facts.measure, members, host_evidence, connections), daemon=True)
         members = status.with_hashes(members, lambda member: connections[member.host])
         members = acknowledged.with_acknowledged(members, connections)
+        stored = listed.seen_from(Disks.of(members)) if (listed := listing.result()) else None
+        selection = Selection(members, given, backups, own_run, stored, places.on_this_machine(inventory))
+        results = compare_with_backups(members, selection, source, files, in_full=in_full, find_restores=find_restores)
         facts, host_evidence = measured.result()
-    members = [*map(start_facts.with_facts, members, facts)]
-    stored = listed.seen_from(Disks.of(members)) if (listed := listing.result()) else None
-    selection = Selection(members, given, backups, own_run, stored, places.on_this_machine(inventory))
-    results = compare_with_backups(members, selection, source, files, in_full=in_full, find_restores=find_restores)
+    results = dataclasses.replace(results, members=[*map(start_facts.with_facts, results.members, facts)])
     return _assemble_survey(
         inventory.cluster, results, selection, in_full=in_full, binaries=binaries, hosts=host_evidence
     )
@@ -293,22 +297,26 @@ def survey_host(host: Host, connection: Connection) -> HostEvidence:
     evidence = HostEvidence(name=host.name, roles=host.roles, address=host.address)
     try:
         python = connection.has_python  # this connects, which must not count as the clock's delay
-        before = time.time()
-        clock = connection.call(net.read_clock)
-        ahead = clock - (before + time.time()) / 2
-        evidence = dataclasses.replace(
-            evidence, clock_ahead=round(ahead, 1), python=python, why_bare=connection.python_rejection
-        )
+        evidence = dataclasses.replace(evidence, python=python, why_bare=connection.python_rejection)
+        ahead = Task(partial(_measure_clock_offset, connection), daemon=True)
+        found = Task(lambda: components.find(connection) if host.etcd.supervised else (), daemon=True)
+        evidence = dataclasses.replace(evidence, clock_ahead=ahead.result())
         if not host.etcd.supervised:
             return dataclasses.replace(evidence, unmanaged=surroundings.of(connection).why_api_server_is_out_of_reach())
-        found, expected = components.find(connection), "control-plane" in host.roles and not host.assumed
-        unmanaged = components.why_unmanaged(connection, found, expected=expected)
+        expected = "control-plane" in host.roles and not host.assumed
+        unmanaged = components.why_unmanaged(connection, found.result(), expected=expected)
     except Unreachable as err:
         return dataclasses.replace(evidence, unreachable=err.message)
     except (RequorumError, OSError) as err:
         return dataclasses.replace(evidence, fault=err.message if isinstance(err, RequorumError) else str(err))
-    services, pods = components.services_in(found), components.pods_in(found)
+    services, pods = components.services_in(found.result()), components.pods_in(found.result())
     return dataclasses.replace(evidence, services=services, pods=pods, unmanaged=unmanaged)
+
+
+def _measure_clock_offset(connection: Connection) -> float:
+    before = time.time()
+    clock = connection.call(net.read_clock)
+    return round(clock - (before + time.time()) / 2, 1)
 
 
 def survey_member(
@@ -325,10 +333,10 @@ def survey_member(
         if located is None:
             reason = Unknown(code="not-installed", unknown=kinds.not_found_message(host.etcd))
             return _unlocated_member(host, connection, reason)
-        _read_files_ahead(connection, located.config)
+        _read_ahead(connection, located, reads_disk=reader in (None, connection), in_full=in_full)
         deployment, config = located.deployment, client_tls.choose(connection, located.config)
         local_process = deployment and not deployment.supervised and connection.local
-        member = read_dir(
+        member, scan = _read_dir_and_start_scan(
             connection,
             config.data_dir,
             host.name,
@@ -344,25 +352,70 @@ def survey_member(
             unknown = Unknown(code="failed", unknown=located.problem)
             if located.process is None:  # what was read are the helper's own directories
                 member = dataclasses.replace(member, place=unknown, db=unknown, log=unknown, tail=unknown)
-            return dataclasses.replace(member, deployment=unknown)
+            return dataclasses.replace(member, deployment=unknown, around=scan.result())
         member = _with_storage(member, kinds.storage_of(deployment).label)
         return dataclasses.replace(
             ending.with_ending(connection, member, deployment),
             denied_paths=tuple(kinds.denied_paths(connection, deployment, config)),
+            around=scan.result(),
         )
     except (RequorumError, OSError) as err:
         return _unknown_member(host, _reason_for(err), reachable=not isinstance(err, Unreachable))
 
 
-def _read_files_ahead(connection: Connection, config: MemberConfig) -> None:
-    """Fetch a member's certificates in one request. Several checks read them."""
-    paths = [Path(path) for path in dict.fromkeys((*config.certificates, config.ca, config.cert)) if path]
-    batching.read_ahead(
-        connection,
-        *(partial(host_files.read_file, path) for path in paths),
-        *(partial(host_files.read_head, path, client_tls.MAX_BYTES) for path in paths),
+def _read_ahead(connection: Connection, located: locating.Located, *, reads_disk: bool, in_full: bool) -> None:
+    """Fetch in one request what the survey of a member reads once its settings are known.
+
+    The disk is read only if etcd is down, because a running member is asked for its status first.
+    """
+    config = located.config
+    layout = datadir.layout_of(config.data_dir, config.wal_dir or None)
+    certificates = [Path(path) for path in dict.fromkeys((*config.certificates, config.ca, config.cert)) if path]
+    calls: list[partial[Any] | batching.OnlyIf] = [
+        *(partial(host_files.read_file, path) for path in certificates),
+        *(partial(host_files.read_head, path, client_tls.MAX_BYTES) for path in certificates),
         *(partial(host_files.read_size, path) for path in config.private_keys),
+    ]
+    if located.deployment:
+        calls.append(member_binaries.search_of(located.deployment))
+    calls += [
+        batching.OnlyIf(
+            _process_reading(layout, config), ProcessEvidence(pids=(), commands=(), ports=(), locked=False)
+        ),
+        batching.OnlyIf(partial(net.probe_port, config.endpoint), False),
+    ]
+    if reads_disk:
+        calls += [_disk_reading(layout, in_full=in_full, live=False), *_place_readings(layout)]
+    batching.read_ahead(connection, *calls)
+
+
+def _process_reading(layout: datadir.Layout, config: MemberConfig | None) -> "partial[ProcessEvidence]":
+    port = _port_of(config.endpoint) if config else 0
+    return partial(data_dir.read_process, [layout.data_dir, layout.wal_dir], port)
+
+
+def _disk_reading(
+    layout: datadir.Layout, *, in_full: bool, live: bool
+) -> "partial[tuple[DbEvidence | Unknown, LogEvidence | Unknown, ReplayResult | Unknown]]":
+    return partial(
+        data_dir.read_member,
+        layout.data_dir,
+        layout.wal_dir,
+        in_full=in_full and not live,
+        inner=layout.inner,
+        key=WAL_HASH_KEY,
+        live=live,
     )
+
+
+def _place_readings(layout: datadir.Layout) -> "list[partial[Any]]":
+    """Return the small reads that follow that of the disk."""
+    return [
+        partial(disk_layout.read_layout, layout),
+        partial(data_dir.disk_identity, layout),
+        partial(host_files.read_file, Path(f"{layout.data_dir}.requorum", shutdown_record.FILE_NAME)),  # usually
+        partial(net.read_clock),
+    ]
 
 
 def _with_storage(member: MemberEvidence, storage: str) -> MemberEvidence:
@@ -439,19 +492,45 @@ def read_dir(
     wal_dir: str,
     in_full: bool,
     config: MemberConfig | None = None,
+    binaries: Binaries | None = None,
+    inner: str = "member",
+    others: Sequence[str] = (),
+) -> MemberEvidence:
+    """Survey one data dir. ``inner`` is its subdirectory that contains ``snap`` and ``wal``."""
+    member, scan = _read_dir_and_start_scan(
+        connection,
+        path,
+        name,
+        wal_dir=wal_dir,
+        in_full=in_full,
+        config=config,
+        binaries=binaries,
+        inner=inner,
+        others=others,
+    )
+    return dataclasses.replace(member, around=scan.result())
+
+
+def _read_dir_and_start_scan(
+    connection: Connection,
+    path: str,
+    name: str,
+    *,
+    wal_dir: str,
+    in_full: bool,
+    config: MemberConfig | None = None,
     deployment: Deployment | None = None,
     binaries: Binaries | Unknown | None = None,
     inner: str = "member",
     others: Sequence[str] = (),
     reader: Connection | None = None,
-) -> MemberEvidence:
-    """Survey one data dir. ``inner`` is its subdirectory that contains ``snap`` and ``wal``.
+) -> tuple[MemberEvidence, Task[Leftovers | Unknown]]:
+    """Return a member without its ``around``, and the task that finds those leftovers.
 
     Of a db that a running etcd has open, only the pages are checked, not the records.
     """
     layout = datadir.layout_of(path, wal_dir or None, inner)
-    port = _port_of(config.endpoint) if config else 0
-    process = connection.call(data_dir.read_process, [layout.data_dir, layout.wal_dir], port)
+    process = batching.result_of(connection, _process_reading(layout, config))
     binaries = binaries or Unknown(code="skipped", unknown="the survey did not search for etcd binaries")
     live: LiveEvidence | Unknown
     if config is None:
@@ -463,14 +542,8 @@ def read_dir(
         if isinstance(live, LiveEvidence) and isinstance(binaries, Binaries):
             bad_page = Endpoint(host=connection, binaries=binaries, config=config).find_bad_page()
             live = dataclasses.replace(live, bad_page=bad_page)
-    db, wal, replay = (reader or connection).call(
-        data_dir.read_member,
-        layout.data_dir,
-        layout.wal_dir,
-        in_full=in_full and not process.running,
-        inner=layout.inner,
-        key=WAL_HASH_KEY,
-        live=process.running,
+    db, wal, replay = batching.result_of(
+        reader or connection, _disk_reading(layout, in_full=in_full, live=process.running)
     )
     if isinstance(live, Unknown) and live.code == "auth-denied" and process.running:
         assert config is not None
@@ -480,8 +553,8 @@ def read_dir(
         # With authentication enabled, the status may lack the cluster id.
         live = dataclasses.replace(live, cluster_id=live.cluster_id or wal.cluster_id)
     scan = Task(lambda: leftovers.scan(connection, layout, wal, process, deployment, others), daemon=True)
-    batching.read_ahead(connection, partial(disk_layout.read_layout, layout), partial(data_dir.disk_identity, layout))
-    return MemberEvidence(
+    batching.read_ahead(connection, *_place_readings(layout))
+    member = MemberEvidence(
         name=config.name if config else name,
         host=name if config else os.uname().nodename,
         data_dir=layout.data_dir,
@@ -498,8 +571,8 @@ def read_dir(
         tail=replay,
         tools=binaries,
         disk=connection.call(data_dir.disk_identity, layout) if connection.has_python else (),
-        around=scan.result(),
     )
+    return member, scan
 
 
 def _port_of(url: str) -> int:

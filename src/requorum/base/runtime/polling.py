@@ -6,6 +6,8 @@ import time
 from collections.abc import Callable, Iterator
 from typing import TypeVar
 
+from requorum.base.runtime import barrier
+
 T = TypeVar("T")
 
 
@@ -18,6 +20,7 @@ def attempts(timeout: float, interval: float) -> Iterator[float]:
     deadline = time.monotonic() + timeout
     while True:
         yield max(deadline - time.monotonic(), 0.0)
+        barrier.settle()
         remaining = deadline - time.monotonic()
         if remaining <= 0:
             return

@@ -23,7 +23,7 @@ from requorum.deployments.systemd import old_drop_in
 from requorum.deployments.systemd.editing import Written
 from requorum.deployments.systemd.values import SystemdDeployment
 from requorum.hosts.connection import Connection
-from requorum.hosts.system import commands, cri, net, processes, unit_endings
+from requorum.hosts.system import commands, cri, processes, unit_endings
 from requorum.hosts.system import systemd as system_systemd
 from requorum.hosts.system.ending import Ending
 
@@ -143,7 +143,7 @@ def failure_reason(host: Connection, deployment: ContainerDeployment, directorie
         return ""
     if (ending := read_ending(host, deployment, False)).result == "out-of-memory":
         return ending.explain()
-    return host.call(unit_endings.explain, unit.name, "container", host.call(net.read_clock))
+    return host.call(unit_endings.explain, unit.name, "container")
 
 
 def read_ending(host: Connection, deployment: ContainerDeployment, running: bool) -> Ending:
@@ -152,7 +152,7 @@ def read_ending(host: Connection, deployment: ContainerDeployment, running: bool
     The unit knows the restarts, and outlives a container that is removed. Only the engine knows of an OOM kill, or how
     a detached container ended.
     """
-    ending = host.call(unit_endings.read, deployment.service.unit, "container", host.call(net.read_clock))
+    ending = host.call(unit_endings.read, deployment.service.unit, "container")
     name, engine = deployment.run.last("name"), deployment.run.engine
     if (running and not ending.looping) or not name or len(engine) > 1:
         return ending

@@ -80,9 +80,14 @@ def run(host: Connection, engine: str, *args: str, seconds: float = restarts.QUE
         ) from err
 
 
+def first_reads() -> "list[partial[Path | None]]":
+    """Return the calls with which :func:`installed` begins."""
+    return [partial(commands.find_executable, name, _DIRECTORIES) for name in ENGINES]
+
+
 def installed(host: Connection) -> list[str]:
     """Return the clients of the host's engines. A Docker client without a daemon has no containers, and is omitted."""
-    batching.read_ahead(host, *(partial(commands.find_executable, name, _DIRECTORIES) for name in ENGINES))
+    batching.read_ahead(host, *first_reads())
     paths = {name: host.call(commands.find_executable, name, _DIRECTORIES) for name in ENGINES}
     if paths["docker"] and not (
         host.call(commands.find_executable, "dockerd", _DIRECTORIES)

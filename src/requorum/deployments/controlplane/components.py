@@ -18,7 +18,7 @@ from requorum.deployments.controlplane import containers, pods, programs, units
 from requorum.deployments.controlplane.programs import API_SERVER, Launch, State
 from requorum.deployments.controlplane.values import Service
 from requorum.deployments.staticpod.values import ControlPod
-from requorum.hosts import machine
+from requorum.hosts import batching, machine
 from requorum.hosts.connection import Connection
 from requorum.hosts.parallel import call_with_timeout, in_background, parallel_map
 from requorum.hosts.system import processes, systemd
@@ -37,6 +37,7 @@ has no local state to lose. The controller manager and the scheduler exit immedi
 def find(host: Connection) -> tuple[Component, ...]:
     """Return a host's components in the order in which they are stopped, including those that are down or fenced."""
     with in_background(lambda: [*pods.find(host, kubelet.read(host))]) as static_pods:
+        batching.read_ahead(host, *units.FIRST_READS, *engines.first_reads())
         services = units.find(host)
         # Podman's `docker` shim lists the same containers again, so the first engine wins.
         services += {it.unit: it for it in reversed([*containers.find(host, services)])}.values()
@@ -84,7 +85,7 @@ def add_fences(host: Connection, components: Sequence[Component], run: str, grac
     """Fence components on behalf of ``run``. This stops units and containers, but not the processes of static pods."""
     for pod in pods_in(components):
         parked_manifests.fence_shared(host, Path(pod.manifest), run)
-    host.call(systemd.fence, unit_names(components), run, shared=True)
+    batching.later(host, systemd.fence, unit_names(components), run, shared=True)
     for service in services_in(components):
         if service.engine:
             fences.fence(host, service.engine, service.unit, run, grace=grace)

@@ -16,6 +16,7 @@ from requorum.deployments.controlplane import scripts
 from requorum.deployments.controlplane.programs import COMPONENTS, Launch, State, identify
 from requorum.deployments.kubelet import Kubelet
 from requorum.deployments.staticpod.values import ControlPod
+from requorum.hosts import batching
 from requorum.hosts.connection import Connection
 from requorum.hosts.parallel import parallel_map
 from requorum.hosts.system import cri, processes
@@ -77,7 +78,7 @@ def stop(host: Connection, pods: Sequence[ControlPod], programs: Sequence[str], 
     ``programs`` are stopped too. If the container runtime responds, wait until it reports that the containers are gone.
     """
     command_lines = [component.command for pod in pods if (component := _read_component(host, Path(pod.manifest)))]
-    host.call(processes.stop_processes, command_lines, programs, grace)
+    batching.later(host, processes.stop_processes, command_lines, programs, grace)
 
     def wait_gone(pod: ControlPod) -> None:
         for attempt, _ in enumerate(attempts(processes.STOP_SECONDS, 0.2)):

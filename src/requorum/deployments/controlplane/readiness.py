@@ -13,7 +13,7 @@ from requorum.deployments.controlplane.programs import API_SERVER, Launch, State
 from requorum.deployments.staticpod.values import ControlPod
 from requorum.hosts import batching
 from requorum.hosts.connection import Connection
-from requorum.hosts.system import net
+from requorum.hosts.system import net, waiting
 
 READY_SECONDS = 120.0
 POLL_SECONDS = 0.25
@@ -45,14 +45,18 @@ def diagnose(host: Connection, server: Component) -> str:
     return ask(host, components.read_launch(host, server))
 
 
-def ask(host: Connection, launch: Launch) -> str:
-    """Return why a running API server is not ready, or an empty string."""
+def ask(host: Connection, launch: Launch, seconds: float = 0.0) -> str:
+    """Return why a running API server is not ready, or an empty string. A host with Python waits up to ``seconds``."""
     if not programs.is_api_server(launch):
         return ""
     # Any authenticated user may read /readyz, and the server's own certificates usually come from its client CA.
     pairs = (("kubelet-client-certificate", "kubelet-client-key"), ("tls-cert-file", "tls-private-key-file"))
     paths = [[launch.host_path(launch.flag(name)) for name in pair] for pair in pairs]
-    problem = host.call(net.diagnose_apiserver, ready_url(launch), [pair for pair in paths if all(pair)])
+    identities = [pair for pair in paths if all(pair)]
+    if seconds and host.has_python:
+        problem = host.call(waiting.wait_for_apiserver, ready_url(launch), identities, seconds)
+    else:
+        problem = host.call(net.diagnose_apiserver, ready_url(launch), identities)
     return problem and f"{ready_url(launch)}: {problem}"
 
 
@@ -99,6 +103,7 @@ def wait(host: Connection, watched: Sequence[Component]) -> tuple[str, ...]:
     watches = {component: Watch() for component in watched}
     failed: dict[Component, str] = {}
     pending: dict[Component, str] = {}
+    launches: dict[Component, Launch] = {}
     for _ in attempts(READY_SECONDS, POLL_SECONDS):
         pending = {}
         states = components.read_states(host, [it for it in watches if it not in failed])
@@ -112,7 +117,8 @@ def wait(host: Connection, watched: Sequence[Component]) -> tuple[str, ...]:
                 failed[component] = _explain(host, component, watch.failure)
             elif not watch.steady:
                 pending[component] = "it does not stay running"
-            elif component.program == API_SERVER and (why := _ask_component(host, component)):
+                launches.pop(component, None)  # its next start may have other settings
+            elif component.program == API_SERVER and (why := _ask_server(host, component, launches)):
                 pending[component] = why
             if excused and len(watch.ended) > 1:
                 watch.ended = {watch.state.attempt}
@@ -121,15 +127,19 @@ def wait(host: Connection, watched: Sequence[Component]) -> tuple[str, ...]:
         if not pending:
             break
         # A restart changes a component's attempt, so one look at the end shows whether it has stayed up.
-        time.sleep(max(min(watches[it].seconds_until_steady for it in pending) - POLL_SECONDS, 0))
+        steady_at = now + min(watches[it].seconds_until_steady for it in pending)
+        time.sleep(max(steady_at - time.monotonic() - POLL_SECONDS, 0))
     for component, why in pending.items():
         failed[component] = _explain(host, component, f"is not ready after {READY_SECONDS:.0f} s ({why})")
     return tuple(failed.values())
 
 
-def _ask_component(host: Connection, server: Component) -> str:
-    with batching.remembering(host):
-        return ask(host, components.read_launch(host, server))
+def _ask_server(host: Connection, server: Component, launches: dict[Component, Launch]) -> str:
+    """Return why a steady API server is not ready. ``launches`` keeps its settings for the next time."""
+    if server not in launches:
+        with batching.remembering(host):
+            launches[server] = components.read_launch(host, server)
+    return ask(host, launches[server], waiting.TURN_SECONDS)
 
 
 def _explain(host: Connection, component: Component, problem: str) -> str:

@@ -3,6 +3,7 @@
 import itertools
 import os
 from collections.abc import Sequence
+from functools import partial
 from pathlib import Path
 
 from requorum.base.errors import RequorumError, Unreachable
@@ -11,6 +12,8 @@ from requorum.deployments.command import ENGINES
 from requorum.deployments.controlplane import programs, scripts
 from requorum.deployments.controlplane.programs import Launch, State
 from requorum.deployments.controlplane.values import Service
+from requorum.deployments.systemd import unitfile
+from requorum.hosts import batching
 from requorum.hosts.connection import Connection
 from requorum.hosts.system import commands, systemd
 
@@ -20,12 +23,19 @@ _DIRECTORIES = (
     *("/etc/systemd/system", "/run/systemd/system", "/run/systemd/generator"),
     *("/usr/local/lib/systemd/system", "/usr/lib/systemd/system", "/lib/systemd/system"),
 )
+_GREP_OPTIONS = ("-RlsiE", "--include=*.service", "--include=*.conf", "kube|k8s|apiserver")
+_SEARCH = partial(
+    commands.run, ["sh", "-c", 'grep "$@"; :', "sh", *_GREP_OPTIONS, *_DIRECTORIES], seconds=30.0, tied=False
+)
+FIRST_READS = (partial(systemd.show_units, [*USUAL]), _SEARCH)
+"""The calls with which :func:`find` begins."""
 
 
 def find(host: Connection) -> list[Service]:
     """Return the installed units that run a component, whether they are running or not."""
     found: dict[tuple[str, tuple[str, ...]], Service] = {}
-    usual, others = host.call(systemd.show_units, [*USUAL]), host.call(systemd.show_units, _other_candidates(host))
+    usual, names = host.call(systemd.show_units, [*USUAL]), _other_candidates(host)
+    others = host.call(systemd.show_units, names) if names else ()
     for unit in (*usual, *sorted(others, key=lambda unit: unit.name != os.path.basename(unit.fragment))):
         identity = unit.fragment or unit.name, unit.argv  # the same for a unit and its aliases
         if not unit.installed or identity in found:
@@ -44,10 +54,8 @@ def find(host: Connection) -> list[Service]:
 
 def _other_candidates(host: Connection) -> list[str]:
     """Return the units whose files hint at Kubernetes. systemd itself does not list a stopped and disabled unit."""
-    options = ("-RlsiE", "--include=*.service", "--include=*.conf", "kube|k8s|apiserver")
-    argv = ["sh", "-c", 'grep "$@"; :', "sh", *options, *_DIRECTORIES]
     try:
-        paths = host.call(commands.run, argv, seconds=30.0, tied=False).out.splitlines()
+        paths = batching.result_of(host, _SEARCH).out.splitlines()
     except commands.ProgramError as err:
         raise RequorumError(f"cannot search for the control plane's units: {err}") from err
     names = {path.parent.stem if path.suffix == ".conf" else path.name for path in map(Path, paths)}
@@ -57,7 +65,7 @@ def _other_candidates(host: Connection) -> list[str]:
 
 def read_launch(host: Connection, service: Service) -> Launch:
     """Return how a service's unit starts its program."""
-    return launch_of(host, host.call(systemd.show_units, [service.unit])[0])
+    return launch_of(host, unitfile.show(host, service.unit))
 
 
 def launch_of(host: Connection, unit: systemd.Unit) -> Launch:

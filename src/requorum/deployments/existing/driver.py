@@ -22,7 +22,7 @@ from requorum.deployments.container.engines import Container
 from requorum.deployments.existing import configuration, entrypoint
 from requorum.deployments.existing.values import FENCE_NOTE, ExistingDeployment
 from requorum.hosts.connection import Connection
-from requorum.hosts.system import files, net, processes, systemd, unit_endings
+from requorum.hosts.system import files, processes, systemd, unit_endings
 from requorum.hosts.system.ending import Ending
 
 STARTS_WHEN_UNFENCED = False
@@ -174,7 +174,7 @@ def read_ending(host: Connection, deployment: ExistingDeployment, _: bool) -> En
     """Return how the container's etcd last ended. If a unit starts the container, that unit counts the restarts."""
     ending = engines.read_ending(host, _inspect(host, deployment))
     for unit in deployment.units[:1]:
-        outer = host.call(unit_endings.read, unit, "container", host.call(net.read_clock))
+        outer = host.call(unit_endings.read, unit, "container")
         known = outer if ending.result == "unknown" and outer.looping else ending
         ending = replace(
             known,

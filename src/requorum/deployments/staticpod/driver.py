@@ -359,7 +359,7 @@ def ensure_runtime(host: Connection, socket: str) -> None:
 
 
 def _explain_daemon(host: Connection, unit: str) -> str:
-    return host.call(unit_endings.explain, unit, "daemon", host.call(net.read_clock))
+    return host.call(unit_endings.explain, unit, "daemon")
 
 
 def start_blocker(host: Connection, deployment: StaticPodDeployment) -> str:

@@ -6,6 +6,7 @@ The fence is a drop-in (see :mod:`requorum.hosts.system.systemd`). Settings are 
 
 from collections.abc import Mapping, Sequence
 from dataclasses import replace
+from functools import partial
 from pathlib import Path
 
 from requorum.base.errors import RequorumError
@@ -16,7 +17,7 @@ from requorum.deployments.systemd.editing import Draft, Reader
 from requorum.deployments.systemd.values import SystemdDeployment, UnitSpec
 from requorum.hosts import batching
 from requorum.hosts.connection import Connection
-from requorum.hosts.system import commands, files, net, processes, systemd, unit_endings
+from requorum.hosts.system import commands, files, processes, systemd, unit_endings
 from requorum.hosts.system.ending import Ending
 
 FLAGS_SECONDS = 20.0
@@ -30,7 +31,7 @@ def find(host: Connection, spec: UnitSpec) -> SystemdDeployment | None:
 
     If the unit's setup is not supported, the result's ``odd`` field gives the reason.
     """
-    (unit,) = host.call(systemd.show_units, [spec.unit])
+    unit = unitfile.show(host, spec.unit)
     return unitsettings.build_deployment(host, unit) if unit.installed else None
 
 
@@ -61,26 +62,27 @@ def prepare_fence(host: Connection, deployment: SystemdDeployment) -> None:
 
     The condition has no effect until the unit is fenced. :func:`clear_temporary_settings` removes the condition.
     """
-    host.call(systemd.prepare, deployment.unit)
+    batching.later(host, systemd.prepare, deployment.unit)
 
 
 def fence(host: Connection, deployment: SystemdDeployment, run: str) -> None:
     """Stop the unit and prevent systemd from starting it, taking over any other run's fence."""
     if deployment.observed:
         observation.keep(host, deployment.unit, deployment.observed)
-    host.call(systemd.fence, [deployment.unit], run)
+    batching.later(host, systemd.fence, [deployment.unit], run)
+    batching.presume(host, partial(systemd.find_fencing_run, deployment.unit), run)
 
 
 def verify_fence(host: Connection, deployment: SystemdDeployment, _: Path, directories: Sequence[Path]) -> str:
     """Try to start the fenced unit. Raises RequorumError if it starts or a process is using ``directories``."""
-    state = host.call(systemd.verify_fence, deployment.unit)
+    state = batching.later(host, systemd.verify_fence, deployment.unit)
     running = host.call(processes.find_holders, list(directories))
     if running:
         raise RequorumError(
             f"the fence is not effective: {running[0].command!r} (pid {running[0].pid}) is using the member's files",
             hint=f"find and stop whatever is starting etcd independently of {deployment.unit}",
         )
-    return state
+    return state()
 
 
 def lift_fence(
@@ -147,11 +149,13 @@ def _draft(
 
 def _write(host: Connection, texts: Mapping[str, str], run: str) -> None:
     """Replace files, with their owners and modes. A symbolic link stays, and its target is replaced."""
-    with batching.deferring(host):
-        for name, text in texts.items():
-            path = host.call(files.resolve, Path(name))
-            host.call(files.keep_original, path, run)
-            host.call(files.write_with_metadata, path, hostfile.encode(text), files.aside_path(path, run))
+    for name, text in texts.items():
+        path = hostfile.resolve(host, name)
+        original, content = files.aside_path(path, run), hostfile.encode(text)
+        host.call(files.keep_original, path, run)
+        host.call(files.write_with_metadata, path, content, original)
+        hostfile.presume(host, name, content)
+        batching.presume(host, partial(files.check_exists, original), True)
 
 
 def remove_old_drop_in(host: Connection, deployment: SystemdDeployment, run: str, reader: Reader) -> None:
@@ -190,12 +194,12 @@ def _with_unit_files(host: Connection, deployment: SystemdDeployment) -> Systemd
 
 def _with_targets(host: Connection, names: Sequence[str]) -> list[Path]:
     """Return the paths and their link targets. Earlier releases set aside the link itself."""
-    return list(dict.fromkeys(path for name in names for path in (Path(name), host.call(files.resolve, Path(name)))))
+    return list(dict.fromkeys(path for name in names for path in (Path(name), hostfile.resolve(host, name))))
 
 
 def _has_set_aside_unit_file(host: Connection, deployment: SystemdDeployment, run: str) -> bool:
     paths = _with_targets(host, deployment.unit_files)
-    return any(host.call(files.check_exists, files.aside_path(path, run)) for path in paths)
+    return any(batching.expect(False, host, files.check_exists, files.aside_path(path, run)) for path in paths)
 
 
 def _changeable_files(host: Connection, deployment: SystemdDeployment) -> list[Path]:
@@ -226,16 +230,14 @@ def restore_config(host: Connection, deployment: SystemdDeployment, run: str, ho
 
 def stop(host: Connection, deployment: SystemdDeployment, directories: Sequence[Path]) -> tuple[int, ...]:
     """Stop the unit and any stray etcd that uses ``directories``. Return the PIDs of stray processes."""
-    with batching.deferring(host):
-        host.call(systemd.stop, deployment.unit)
-        return host.call(processes.stop_holders, list(directories))
+    host.call(systemd.stop, deployment.unit)
+    return batching.expect((), host, processes.stop_holders, list(directories))
 
 
 def start(host: Connection, deployment: SystemdDeployment, _: Path) -> None:
     """Start the unit without waiting, because a Type=notify unit becomes active only once the cluster has quorum."""
-    with batching.deferring(host):
-        host.call(systemd.record_invocation, deployment.unit)
-        host.call(systemd.start, [deployment.unit], wait=False)
+    host.call(systemd.record_invocation, deployment.unit)
+    host.call(systemd.start, [deployment.unit], wait=False)
 
 
 def start_blocker(host: Connection, deployment: SystemdDeployment) -> str:
@@ -256,7 +258,7 @@ def _flag_problem(host: Connection, deployment: SystemdDeployment) -> str:
     flags = [flag for flag in settings.parse_flags(argv) if flag.name != "version"]
     words = [word for flag in flags for word in argv[flag.position : flag.position + flag.count]]
     try:
-        host.call(commands.run, [argv[0], "--version", *words], seconds=FLAGS_SECONDS, cwd="/")
+        batching.later(host, commands.run, [argv[0], "--version", *words], seconds=FLAGS_SECONDS, cwd="/")
     except commands.ProgramError as err:
         error = next((line for line in err.detail.splitlines() if line.strip()), "") or str(err)
         return f"{argv[0]} failed with the flags from {deployment.exec_at}: {error[:300]}"
@@ -268,7 +270,7 @@ def failure_reason(host: Connection, deployment: SystemdDeployment, _: Sequence[
     (unit,) = host.call(systemd.show_units, [deployment.unit])
     if unit.main_pid:
         return ""
-    return host.call(unit_endings.explain, deployment.unit, "etcd", host.call(net.read_clock))
+    return host.call(unit_endings.explain, deployment.unit, "etcd")
 
 
 def remove_set_aside(host: Connection, deployment: SystemdDeployment, run: str) -> None:
@@ -279,7 +281,7 @@ def remove_set_aside(host: Connection, deployment: SystemdDeployment, run: str) 
 
 def read_ending(host: Connection, deployment: SystemdDeployment, _: bool) -> Ending:
     """Return how the unit's etcd last ended."""
-    return host.call(unit_endings.read, deployment.unit, "etcd", host.call(net.read_clock))
+    return host.call(unit_endings.read, deployment.unit, "etcd")
 
 
 def read_server_logs(host: Connection, deployment: SystemdDeployment, lines: int) -> dict[str, str]:

@@ -12,7 +12,6 @@ import re
 from collections.abc import Callable, Iterator, Mapping
 from dataclasses import dataclass, field, replace
 from itertools import islice
-from pathlib import Path
 from typing import Any, cast
 
 from requorum.base.errors import RequorumError, Unreachable
@@ -20,6 +19,7 @@ from requorum.base.shell.expansion import UNKNOWN
 from requorum.deployments import envfile, hostfile, settings
 from requorum.deployments.systemd import finding, unitfile
 from requorum.deployments.systemd.values import SystemdDeployment
+from requorum.hosts import batching
 from requorum.hosts.connection import Connection
 from requorum.hosts.system import files
 
@@ -72,6 +72,7 @@ class Draft:
     def __init__(self, host: Connection, deployment: SystemdDeployment, reader: Reader) -> None:
         self._host, self._deployment, self._reader = host, deployment, reader
         self._results: dict[str, Any] = {}
+        self._editable: dict[str, bool] = {}
         self._view = cast("Connection", self)
         self.name = host.name
         self.texts: dict[str, str] = {}
@@ -137,7 +138,12 @@ class Draft:
 
     def _is_editable(self, path: str) -> bool:
         """Return whether an edit of a file would succeed, last, and affect only this unit."""
-        real = self.call(files.resolve, Path(path))
+        if path not in self._editable:
+            self._editable[path] = self._check_editable(path)
+        return self._editable[path]
+
+    def _check_editable(self, path: str) -> bool:
+        real = hostfile.resolve(self._host, path)
         if str(real).startswith("/run/"):
             return False
         template, _, instance = self._deployment.unit.removesuffix(".service").partition("@")
@@ -145,7 +151,7 @@ class Draft:
             names = finding.list_units(self._view)
             if any(name.startswith(f"{template}@") and name != self._deployment.unit for name in names):
                 return False
-        return self._view.call(files.is_replaceable, real)
+        return batching.expect(True, self._host, files.is_replaceable, real)
 
 
 def is_same(old: str | None, new: str) -> bool:

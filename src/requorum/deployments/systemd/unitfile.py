@@ -7,13 +7,17 @@ import os
 import re
 from collections.abc import Iterator, Mapping, Sequence
 from dataclasses import dataclass, replace
+from functools import partial
+from pathlib import Path
 
 from requorum.base.errors import RequorumError
 from requorum.base.shell.words import SHELLS
 from requorum.deployments import hostfile
 from requorum.deployments.systemd import exec_line
 from requorum.deployments.systemd.values import SystemdDeployment
+from requorum.hosts import batching
 from requorum.hosts.connection import Connection
+from requorum.hosts.system import files, systemd, unit_files
 from requorum.hosts.system.systemd import FENCE, PREPARED, Unit
 
 _PREFIXES = "@-:+!|"
@@ -97,6 +101,22 @@ def _with_specifiers(word: str, loaded: Sequence[str]) -> str:
     fitting = {other for other in loaded if other.startswith(first) and other.endswith(rest[-1])}
     is_single_value = " " not in word and "," not in word
     return fitting.pop() if len(fitting) == 1 and is_single_value else word.replace(_UNKNOWN, "%")
+
+
+def reading(name: str) -> "partial[tuple[Unit, tuple[unit_files.Head, ...]]]":
+    """Return the call that :func:`show` makes in a block that remembers files."""
+    return partial(unit_files.read, name=name, size=hostfile.MAX_BYTES + 1)
+
+
+def show(host: Connection, name: str) -> Unit:
+    """Return a unit. If the caller's block remembers files, the same request fetches the unit's."""
+    if not batching.is_remembering(host):
+        return host.call(systemd.show_units, [name])[0]
+    unit, heads = batching.result_of(host, reading(name))
+    batching.remember(host, partial(systemd.show_units, [name]), (unit,))
+    for head in heads:
+        batching.remember(host, partial(files.read_head, Path(head.path), head.size), head.content)
+    return unit
 
 
 def read_assignments(host: Connection, unit: Unit) -> tuple[Assignment, ...]:

@@ -22,6 +22,7 @@ import msgspec
 
 from requorum.base.errors import Refused, RequorumError
 from requorum.base.messages.hint import join_hints
+from requorum.base.runtime import barrier
 from requorum.base.runtime.polling import wait_until
 from requorum.base.serialization import decoding
 from requorum.deployments.config import MemberConfig
@@ -57,6 +58,7 @@ class _Fence:
 
 def _helper(host: Connection) -> HelperConnection:
     assert isinstance(host, HelperConnection)
+    barrier.settle()  # the caller may act on the pod or container itself
     return host
 
 
@@ -329,7 +331,7 @@ def start(host: Connection, deployment: WorkloadDeployment, etcd: Path) -> None:
     helper_etcd.start(connection, found, etcd, content.settings | content.temporary)
 
 
-def start_blocker(_: Connection, __: WorkloadDeployment) -> str:
+def start_blocker(host: Connection, deployment: WorkloadDeployment) -> str:
     """Return an empty string. The helper has already started from the member's image, with its mounts."""
     return ""
 

@@ -19,6 +19,7 @@ SENT = (
     "base/messages/hint.py",
     "base/messages/message.py",
     "base/runtime/__init__.py",
+    "base/runtime/barrier.py",
     "base/runtime/polling.py",
     "base/shell/__init__.py",
     "base/shell/expansion.py",

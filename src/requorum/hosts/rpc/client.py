@@ -60,11 +60,15 @@ class Channel:
             response = pending_call.result(timeout=seconds)
         except FutureTimeout:
             self._pending.pop(request_id, None)
-            self.session.process.kill()
-            with self._lock:
-                self.alive = False
-            raise ConnectionLost(f"{self.name}: {name} timed out after {seconds:.0f} s", hosts=(self.name,)) from None
+            raise self.give_up(name, seconds) from None
         return self.result_of(function, response)
+
+    def give_up(self, name: str, seconds: float) -> ConnectionLost:
+        """Close the channel, and return the error for a call that has exceeded its time limit."""
+        self.session.process.kill()
+        with self._lock:
+            self.alive = False
+        return ConnectionLost(f"{self.name}: {name} timed out after {seconds:.0f} s", hosts=(self.name,))
 
     def result_of(self, function: Callable[..., Any], response: dict[str, Any]) -> Any:
         """Return the result in the host's response to a call of ``function``, or raise its error."""

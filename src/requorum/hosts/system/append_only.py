@@ -64,9 +64,9 @@ def append_missing(path: Path, lines: Sequence[bytes]) -> None:
         append_if_dir_exists(path, b"".join(line for line in lines if line not in stored))
 
 
-def append_if_held(path: Path, lines: Sequence[bytes], lock: Path, holder: Mapping[str, Any]) -> bool:
+def append_if_held(path: Path, lines: Sequence[bytes], lock: str, holder: Mapping[str, Any]) -> bool:
     """Like :func:`append_missing`, if the JSON file ``lock`` has every field of ``holder``. Return whether it has."""
-    record = json.loads(lock.read_bytes())
+    record = json.loads(Path(lock).read_bytes())
     if any(record.get(name) != value for name, value in holder.items()):
         return False
     append_missing(path, lines)

@@ -104,6 +104,7 @@ def check_exists(path: Path) -> bool:
     return os.path.lexists(path)
 
 
+@repeatable
 @primitive
 def list_dir(path: Path) -> list[str]:
     """Return the sorted names in a directory, or an empty list if the directory does not exist."""

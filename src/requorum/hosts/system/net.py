@@ -15,6 +15,7 @@ from typing import Any
 from urllib.parse import urlsplit
 
 from requorum.hosts.parallel import Task
+from requorum.hosts.timeouts import primitive
 
 RESPONSE_SECONDS = 3.0
 UNVERIFIED = "unverified"
@@ -296,6 +297,7 @@ def _ask_apiserver(url: str, identity: Sequence[str]) -> tuple[int, str]:
         return response.status, response.read(MAX_RESPONSE_BYTES).decode(errors="replace")
 
 
+@primitive
 def read_clock() -> float:
     """Return the host's current Unix time."""
     return time.time()

@@ -306,6 +306,7 @@ def _read_fences(unit: str) -> list[_Fence]:
     return fences
 
 
+@repeatable
 @composite
 def find_fencing_run(name: str) -> str:
     """Return the run that has fenced a unit, or an empty string. This reads the drop-in files without querying systemd."""

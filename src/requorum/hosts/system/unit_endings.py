@@ -13,7 +13,7 @@ from typing import Literal
 
 from requorum.base.shell.shellwords import quote
 from requorum.etcd import server_messages
-from requorum.hosts.system import commands, ending_logs, systemd
+from requorum.hosts.system import commands, ending_logs, net, systemd
 from requorum.hosts.system.ending import LOOP_RESTARTS, RECENT_SECONDS, SIGTERM, Ending, Result, is_outlived
 from requorum.hosts.system.systemd import Unit
 from requorum.hosts.timeouts import composite
@@ -43,10 +43,10 @@ class _Start:
 
 
 @composite
-def read(name: str, program: Program, now: float) -> Ending:
-    """Return how the unit ``name`` last ended. ``now`` is the host's clock."""
+def read(name: str, program: Program, now: float = 0.0) -> Ending:
+    """Return how the unit ``name`` last ended. ``now`` is the host's clock, which is read if it is not given."""
     (unit,) = systemd.show_units([name])
-    return read_for(unit, program, now)
+    return read_for(unit, program, now or net.read_clock())
 
 
 @composite
@@ -186,7 +186,7 @@ def _add_entry(start: _Start, entry: dict[str, str], at: float) -> None:
 
 
 @composite
-def explain(name: str, program: Program, now: float) -> str:
+def explain(name: str, program: Program) -> str:
     """Return why a unit that requorum has started is not running. An earlier start is never blamed."""
     (unit,) = systemd.show_units([name])
     if not unit.invocation:
@@ -194,5 +194,5 @@ def explain(name: str, program: Program, now: float) -> str:
     elif unit.invocation == systemd.read_recorded_invocation(name):
         reason = f"systemd has not tried to start the unit yet (run `systemctl status {quote(name)}` to see why)"
     else:
-        reason = read_for(unit, program, now).explain("it" if program == "daemon" else "etcd")
+        reason = read_for(unit, program, net.read_clock()).explain("it" if program == "daemon" else "etcd")
     return f"{name} is {unit.active} ({unit.sub}): {reason}"

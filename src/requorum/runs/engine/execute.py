@@ -6,7 +6,7 @@ The steps of a phase normally run in parallel. If one fails, the others finish, 
 import contextlib
 import threading
 import time
-from collections.abc import Callable, Iterator, Sequence
+from collections.abc import Callable, Collection, Iterator, Sequence
 from dataclasses import replace
 from functools import partial
 from typing import Any, Protocol, TypeVar
@@ -15,7 +15,8 @@ import msgspec
 
 from requorum.base.errors import Locked, Refused, RequorumError, StoppedMidway, Unreachable
 from requorum.base.messages.hint import Hint, join_hints
-from requorum.hosts.parallel import Task, parallel_map
+from requorum.hosts import batching
+from requorum.hosts.parallel import Task, in_background, parallel_map
 from requorum.hosts.rpc.client import ConnectionLost
 from requorum.hosts.system import commands, files, net
 from requorum.plans import configuration
@@ -77,7 +78,9 @@ def _execute(context: Context, progress: Progress, until: str) -> Proof | None:
             _check_before_outage(context, phase, progress)
         progress.phase(number, len(context.plan.phases), phase.title)
         with _interruptible(context):
-            failures = _keep_stopped(context, phase) or _run_phase(context, steps, progress)
+            with in_background(partial(_find_held_locks, context, steps)) as held_locks:
+                failures = _keep_stopped(context, phase)
+            failures = failures or _run_phase(context, steps, progress, held_locks.result())
         if failures and context.interrupted():
             raise interrupted_error(journal)
         if failures:
@@ -147,8 +150,13 @@ def _should_run(step: Step, context: Context) -> bool:
     )
 
 
-def _run_phase(context: Context, steps: list[Step], progress: Progress) -> list[tuple[Step, Exception]]:
-    """Run the steps of one phase, wait for all started steps, and return the failures in the order they occurred."""
+def _run_phase(
+    context: Context, steps: list[Step], progress: Progress, checked: Collection[str]
+) -> list[tuple[Step, Exception]]:
+    """Run the steps of one phase, wait for all started steps, and return the failures in the order they occurred.
+
+    The locks of the members in ``checked`` were found intact a moment ago.
+    """
     failures: list[tuple[Step, Exception]] = []
     progress_lock = threading.Lock()
     aborted = threading.Event()
@@ -158,13 +166,12 @@ def _run_phase(context: Context, steps: list[Step], progress: Progress) -> list[
             progress.step(step, state, detail)
 
     def run(step: Step) -> None:
-        step_type, target = registry.type_of(step), target_of(context.plan, step)
-        report(step, "begins", step_type.wait_note)
+        report(step, "begins", registry.type_of(step).wait_note)
         try:
-            _begin(context, step)
+            action = _begin(context, step, checked)
             if aborted.is_set():
                 return
-            result = msgspec.to_builtins(_retry_on_disconnect(context, partial(step_type.do, context, target)))
+            result = msgspec.to_builtins(_retry_on_disconnect(context, action))
             _write(context, journals.DONE, step, wait=False, result=result)
         except (RequorumError, OSError) as err:
             failures.append((step, err))
@@ -241,17 +248,45 @@ def _keep_stopped(context: Context, phase: Phase) -> list[tuple[Step, Exception]
     return [(step, err) for step, err in zip(stopped, parallel_map(stop_again, stopped), strict=True) if err]
 
 
-def _begin(context: Context, step: Step) -> None:
-    """Check the locks, and journal that a step begins.
+def _find_held_locks(context: Context, steps: Sequence[Step]) -> set[str]:
+    """Before a phase that moves data, return the members whose locks this process still holds."""
 
-    One call usually does both, so the hosts get the line before this machine does. The line of a step that moves data
-    changes what a resume checks, so it must not exist anywhere unless the local journal has it.
+    def is_held(member: PlanMember) -> bool:
+        try:
+            lock.check(context.host(member), member, context.plan.run)
+        except (RequorumError, OSError):
+            return False  # the member's step checks again, and reports it
+        return True
+
+    if not registry.type_of(steps[0]).moves_data:
+        return set()
+    members = [context.plan.member(step.member) for step in steps if step.member]
+    members = [member for member in members if batching.has_agent(context.host(member))]
+    return {member.name for member, held in zip(members, parallel_map(is_held, members), strict=True) if held}
+
+
+def _begin(context: Context, step: Step, checked: Collection[str]) -> Callable[[], object]:
+    """Check the locks, journal that a step begins, and return the function that performs it.
+
+    The host of a pipelined step checks its lock and writes its line in the request that has the step. The line of a step
+    that moves data changes what a resume checks. So it is written only after a check, and to the local journal first.
     """
-    held = _locks_for(context, step)
-    if held and registry.type_of(step).moves_data:
+    step_type, target = registry.type_of(step), target_of(context.plan, step)
+    held, perform = _locks_for(context, step), partial(step_type.do, context, target)
+    is_pipelined = step_type.pipelined and isinstance(target, PlanMember) and batching.has_agent(context.host(target))
+    if held and step_type.moves_data and not (is_pipelined and step.member in checked):
         _retry_on_disconnect(context, partial(parallel_map, held.check, held.members))
-        held = None
-    _write(context, journals.BEGIN, step, held=held)
+    if not is_pipelined:
+        _write(context, journals.BEGIN, step, held=None if step_type.moves_data else held)
+        return perform
+    member = context.plan.member(step.member)
+    begin_on_host = context.journal.begin_with_step(step.id, member, held)
+
+    def begin_and_perform() -> object:
+        begin_on_host()
+        return perform()
+
+    return partial(batching.pipelined, context.host(member), begin_and_perform)
 
 
 def _locks_for(context: Context, step: Step) -> journals.HeldLocks | None:

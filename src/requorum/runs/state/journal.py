@@ -24,6 +24,7 @@ from typing import Any, TypeVar
 import msgspec
 
 from requorum.base.errors import RequorumError, UsageError
+from requorum.base.runtime import barrier
 from requorum.base.runtime.state import state_directory
 from requorum.base.serialization import decoding, json_upgrade
 from requorum.base.shell.shellwords import quote
@@ -35,7 +36,7 @@ from requorum.plans.effective_plan import Decision, ResurveyResult, apply_resurv
 from requorum.plans.model import Plan, PlanMember, StepKind, work_dir_of
 from requorum.plans.skip_host import skip_hosts
 from requorum.runs.state import formats
-from requorum.runs.state.host_copies import HostCopies
+from requorum.runs.state.host_copies import HostCopies, try_append_if_held
 from requorum.survey.evidence import codec
 
 _RUN_NAME = re.compile(r"[A-Za-z0-9][A-Za-z0-9-]*")
@@ -150,23 +151,22 @@ class Journal:
         lost lock raises Locked instead. Without ``wait``, only the local line is durable on return, and the copies are
         once the next line is.
         """
-        stamp = datetime.datetime.now(datetime.UTC).isoformat(timespec="milliseconds")
-        line = {"at": stamp, "event": event, "step": step, "member": member, "by": current_operator(), **fields}
+        barrier.settle()
+        line = _new_line(event, step, member, **fields)
         raw = _encode(line)
         recipients = [it for it in self.plan.members if not local_only and member in ("", it.name)]
         if held:
             written = parallel_map(lambda it: self._check_and_append(it, held, raw, it in recipients), held.members)
             served = [it for it, is_written in zip(held.members, written, strict=True) if is_written]
             recipients = [it for it in recipients if it not in served]
-        try:
-            append_only.append_durably(self.path, raw)
-        except OSError as err:
-            raise _write_error(self.path, err) from err
+        self._append_locally(raw)
+        is_shared = _needs_majority(line, {it.name: it.host for it in self.plan.members})
 
         def append_on(recipient: PlanMember) -> None:
             try:
                 if host := self.connection_to(recipient):
-                    self.copies.append(host, _member_journal_path(recipient, self.plan.run), raw, wait=wait)
+                    path = _member_journal_path(recipient, self.plan.run)
+                    self.copies.append(host, path, raw, wait=wait, is_shared=is_shared)
             except (RequorumError, OSError) as err:
                 undo_on_read_only_disk = event == UNDONE and isinstance(err, OSError) and err.errno == errno.EROFS
                 if member and not undo_on_read_only_disk:
@@ -177,6 +177,36 @@ class Journal:
             self.copies.wait()
         with self._applying:
             self._apply(line)
+
+    def begin_with_step(self, step: str, member: PlanMember, held: HeldLocks | None) -> Callable[[], None]:
+        """Journal here that a member's step begins. Return the function that does so on its host, which has an agent.
+
+        The step calls that function first, so that one request has the check of the lock, the line and the step. The
+        other members' own lines may still be on their way. If they are lost, a resume repeats those steps.
+        """
+        host, path = self.connection_to(member), _member_journal_path(member, self.plan.run)
+        assert host is not None
+        self.copies.wait(only_shared=True)
+        line = _new_line(BEGIN, step, member.name)
+        self._append_locally(_encode(line))
+        with self._applying:
+            self._apply(line)
+        lines = [*self.copies.unconfirmed(host, path), _encode(line)]
+
+        def append_on_host() -> None:
+            if held and try_append_if_held(host, path, lines, held.path_of(member), held.holder):
+                return
+            if held:
+                held.check(member)
+            host.call(append_only.append_missing, path, lines)
+
+        return append_on_host
+
+    def _append_locally(self, raw: bytes) -> None:
+        try:
+            append_only.append_durably(self.path, raw)
+        except OSError as err:
+            raise _write_error(self.path, err) from err
 
     def _check_and_append(self, member: PlanMember, held: HeldLocks, raw: bytes, is_recipient: bool) -> bool:
         """Raise Locked unless a member's lock is still held. Return whether the same call has appended the line."""
@@ -205,6 +235,7 @@ class Journal:
         self._append_to_run(earlier.run, self.plan.members, line)
 
     def _append_to_run(self, run: str, members: Sequence[PlanMember], line: Line) -> None:
+        barrier.settle()
         raw = _encode(line)
         for member in members:
             if host := self.connection_to(member):
@@ -314,6 +345,11 @@ class Journal:
         """
         resurvey = self.result("look again", "", ResurveyResult)
         return resurvey.decision if resurvey is not None else None
+
+
+def _new_line(event: str, step: str, member: str, **fields: Any) -> Line:
+    stamp = datetime.datetime.now(datetime.UTC).isoformat(timespec="milliseconds")
+    return {"at": stamp, "event": event, "step": step, "member": member, "by": current_operator(), **fields}
 
 
 def _encode(line: Line) -> bytes:

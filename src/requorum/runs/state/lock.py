@@ -14,15 +14,17 @@ import os
 import socket
 import threading
 from collections.abc import Callable, Sequence
+from functools import partial
 from pathlib import Path
 from typing import Any
 
 from requorum.base.errors import Locked, RequorumError
 from requorum.base.messages.hint import Hint
 from requorum.base.messages.suggestion import Suggestion, on_host, suggest
+from requorum.base.runtime import barrier
 from requorum.base.shell import shellwords
 from requorum.deployments.run_names import SHUTDOWN, is_power_run
-from requorum.hosts import machine
+from requorum.hosts import batching, machine
 from requorum.hosts.connection import Connection, Connections
 from requorum.hosts.remote import RemoteConnection
 from requorum.hosts.system import files, flock, processes
@@ -212,7 +214,9 @@ def acquire(
                 f"another requorum command is running on {member.name}: {other}",
                 hint="wait for the other command to finish; use `requorum runs` to check on it",
             )
-        if host.call(files.create_exclusively, path_of(member), json.dumps(holder_record(run, epoch)).encode()):
+        content = json.dumps(holder_record(run, epoch)).encode()
+        if batching.expect(True, host, files.create_exclusively, path_of(member), content):
+            batching.presume(host, partial(files.read_file, path_of(member)), content)
             return ""
     lock = read(host, member)
     holder = str(lock.get("run"))
@@ -369,8 +373,9 @@ def release(host: Connection, member: PlanMember, run: str, *, inherited: bool =
     """
     lock = read(host, member)
     if lock.get("run") == run and (inherited or _is_held_by_this_process(lock)):
-        if isinstance(host, RemoteConnection):
-            host.owned_files.pop(path_of(member), None)
+        if isinstance(host, RemoteConnection) and path_of(member) in host.owned_files:
+            barrier.settle()
+            del host.owned_files[path_of(member)]
         host.call(files.remove_created, path_of(member))
 
 

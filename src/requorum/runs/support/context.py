@@ -11,9 +11,10 @@ from requorum.base.runtime.polling import attempts
 from requorum.deployments import kinds
 from requorum.deployments.config import MemberConfig
 from requorum.etcd import datadir
+from requorum.hosts import batching
 from requorum.hosts.connection import Connection, Connections
 from requorum.hosts.etcd_programs.binaries import Binaries
-from requorum.hosts.parallel import Task, in_background
+from requorum.hosts.parallel import Task
 from requorum.hosts.system import commands, files, member_files, processes
 from requorum.hosts.timeouts import timeout_for_size
 from requorum.plans.model import DirPair, Plan, PlanMember, Step, dir_pairs, stored_trees, work_dir_of
@@ -181,7 +182,7 @@ def member_directories(member: PlanMember) -> list[Path]:
 
 def is_running(context: Context, member: PlanMember) -> bool:
     """Return whether any process has the member's files open."""
-    return bool(context.host(member).call(processes.find_holders, member_directories(member)))
+    return bool(batching.expect((), context.host(member), processes.find_holders, member_directories(member)))
 
 
 def require_stopped(context: Context, member: PlanMember) -> None:
@@ -205,8 +206,7 @@ def require_fenced(context: Context, member: PlanMember) -> None:
     if member in context.plan.only_read:
         require_stopped(context, member)
         return
-    with in_background(lambda: is_running(context, member)) as running:
-        fence = kinds.driver_for(member.deployment).fenced_by(context.host(member), member.deployment)
+    fence = kinds.driver_for(member.deployment).fenced_by(context.host(member), member.deployment)
     if fence != context.plan.run:
         raise RequorumError(
             f"{member.name}: this run's fence is no longer in place "
@@ -214,8 +214,7 @@ def require_fenced(context: Context, member: PlanMember) -> None:
             hint="a person or a configuration management tool overwrote the file; prevent further changes, "
             "then resume the run",
         )
-    if running.result():
-        require_stopped(context, member)
+    require_stopped(context, member)
 
 
 def save_snapshot(context: Context, member: PlanMember, path: Path) -> None:
@@ -235,18 +234,16 @@ def parts(context: Context, member: PlanMember, name: str) -> tuple[DirPair, Dir
     return dir_pairs(member, context.plan.run, name)
 
 
-def move_out(context: Context, member: PlanMember, name: str, *, others: bool = False) -> int:
-    """Move a member's etcd files into the run's subdirectory ``name``, and return how many were moved.
+def move_out(context: Context, member: PlanMember, name: str, *, others: bool = False) -> Callable[[], int]:
+    """Move a member's etcd files into the run's subdirectory ``name``. Return a getter for how many were moved.
 
     With ``others``, all other files in the same directories are moved too.
     """
-    host = context.host(member)
-    return sum(
-        host.call(
-            member_files.move, Path(part.directory), Path(part.kept), Path(part.work), wal=part.is_wal, others=others
-        )
-        for part in parts(context, member, name)
-    )
+    host, counts = context.host(member), []
+    for part in parts(context, member, name):
+        paths = Path(part.directory), Path(part.kept), Path(part.work)
+        counts.append(batching.later(host, member_files.move, *paths, wal=part.is_wal, others=others))
+    return lambda: sum(count() for count in counts)
 
 
 def move_in(context: Context, member: PlanMember, name: str, displaced: str = "") -> None:

@@ -6,8 +6,8 @@ from requorum.base.errors import RequorumError
 from requorum.base.messages.reasons import reasons_of
 from requorum.base.shell.shellwords import quote
 from requorum.deployments import kubelet
+from requorum.hosts import batching
 from requorum.hosts.connection import Connection, Connections
-from requorum.hosts.parallel import Task
 from requorum.hosts.system import files, member_files
 from requorum.plans.model import Plan, PlanMember, images_of, suppliers_of
 from requorum.runs.support import mirrors, staged_early
@@ -32,18 +32,19 @@ def probe_disk(context: Context, member: PlanMember, needed_bytes: int) -> None:
     configuration must be modifiable.
     """
     host = context.host(member)
-    config_files = [Path(file) for file in (member.deployment.files if member.role != "keep" else ())]
-    immutable = Task(lambda: host.call(member_files.find_immutable, config_files), daemon=True)
+    config_files = [] if member.role == "keep" else [*map(Path, member.deployment.files)]
     for part in parts(context, member, "old"):
         size = 0 if part.is_wal else needed_bytes
-        if reason := host.call(member_files.probe_set_aside, Path(part.directory), Path(part.work), size):
+        if reason := batching.expect(
+            "", host, member_files.probe_set_aside, Path(part.directory), Path(part.work), size
+        ):
             _require_parent(host, member, Path(part.work).parents[1])
             can_skip = context.plan.kind != "replace member" and len(context.plan.members) > 2
             skip_hint = f"; or add `--without {quote(member.name)}` to continue without this member" if can_skip else ""
             raise RequorumError(
                 f"{member.name}: {reason}", hint=f"free up space or repair the disk, then rerun the command{skip_hint}"
             )
-    if path := immutable.result():
+    if path := batching.expect("", host, member_files.find_immutable, config_files):
         raise RequorumError(
             f"{member.name}: {path} is immutable or append-only (chattr +i or +a), but must be changed to fence "
             "and start etcd",

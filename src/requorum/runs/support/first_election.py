@@ -14,19 +14,21 @@ After any failure, the election timeout does the job.
 import contextlib
 import threading
 from collections.abc import Iterator
+from functools import partial
 
 from requorum.base.errors import RequorumError
 from requorum.etcd import new_cluster
 from requorum.etcd.protowire import int_field
 from requorum.etcd.raft import identity
+from requorum.hosts import batching
 from requorum.hosts.parallel import in_background
-from requorum.hosts.system import net
+from requorum.hosts.system import net, waiting
 from requorum.plans.model import PlanMember
 from requorum.runs.state.own_restores import built_cluster_id
 from requorum.runs.support.context import Context
 
 _TIMEOUT_NOW = 14
-_POLL_SECONDS = 0.1
+_TURN_SECONDS = 0.5
 
 
 @contextlib.contextmanager
@@ -48,25 +50,30 @@ def _call_election(context: Context, ended: threading.Event) -> None:
         sender = next((member for member in plan.started if context.host(member).has_python), None)
         if sender is None:
             return
-        # A candidate whose requests for votes are lost would wait for a whole new timeout.
-        for member in plan.started:
-            while not _ask(context, sender, member, "/raft/probing"):
-                if ended.wait(_POLL_SECONDS):
-                    return
-        candidate = next((member for member in plan.started if member.name != sender.name), sender)
-        to, origin = (identity.member_id(member.config.peer_urls, plan.token) for member in (candidate, sender))
-        # raftpb.Message {1 type, 2 to, 3 from, 4 term}
-        message = int_field(1, _TIMEOUT_NOW) + int_field(2, to) + int_field(3, origin) + int_field(4, new_cluster.TERM)
-        _ask(context, sender, candidate, "/raft", message)
+        while not batching.pipelined(context.host(sender), partial(_call_if_all_listen, context, sender)):
+            if ended.is_set():
+                return
 
 
-def _ask(context: Context, sender: PlanMember, member: PlanMember, path: str, body: bytes = b"") -> bool:
-    """Send a request to ``member`` from the host of ``sender``, with the peer certificate that etcd uses there."""
-    peer = sender.config.peer
+def _call_if_all_listen(context: Context, sender: PlanMember) -> bool:
+    """Call the election, unless a member does not listen. A candidate whose votes are lost would wait a whole timeout."""
+    host, plan, peer = context.host(sender), context.plan, sender.config.peer
     tls = (peer.ca, peer.cert, peer.key) if peer else ("", "", "")
-    headers = {
+    for member in plan.started:
+        url, headers = member.config.peer_urls[0], _headers(context, member)
+        if not batching.expect(True, host, waiting.wait_for_peer, url, "/raft/probing", tls, headers, _TURN_SECONDS):
+            return False
+    candidate = next((member for member in plan.started if member.name != sender.name), sender)
+    to, origin = (identity.member_id(member.config.peer_urls, plan.token) for member in (candidate, sender))
+    # raftpb.Message {1 type, 2 to, 3 from, 4 term}
+    message = int_field(1, _TIMEOUT_NOW) + int_field(2, to) + int_field(3, origin) + int_field(4, new_cluster.TERM)
+    host.call(net.ask_peer, candidate.config.peer_urls[0], "/raft", tls, _headers(context, candidate), message)
+    return True
+
+
+def _headers(context: Context, member: PlanMember) -> dict[str, str]:
+    return {
         "X-Etcd-Cluster-ID": f"{built_cluster_id(context.plan):x}",
         "X-Server-Version": f"{member.tools.minor}.0",
         "X-Min-Cluster-Version": "3.0.0",
     }
-    return context.host(sender).call(net.ask_peer, member.config.peer_urls[0], path, tls, headers, body)

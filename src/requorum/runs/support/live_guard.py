@@ -5,12 +5,14 @@ stop a live cluster, the operator must run ``requorum fence`` or confirm a resto
 """
 
 from collections.abc import Sequence
+from functools import partial
 
 from requorum.base.errors import Refused, RequorumError
 from requorum.base.messages.hint import Hint
 from requorum.base.messages.suggestion import suggest
+from requorum.hosts import batching
 from requorum.hosts.connection import Connection, LocalConnection
-from requorum.hosts.parallel import in_background, parallel_map
+from requorum.hosts.parallel import parallel_map
 from requorum.plans import gates
 from requorum.plans.model import Plan, PlanMember
 from requorum.runs.support.context import Context
@@ -37,7 +39,9 @@ def refuse_if_live(context: Context, members: Sequence[PlanMember], changed: str
         return
     if context.plan.stops_live_cluster:  # the operator has confirmed this
         return
-    states = parallel_map(lambda member: _state_of(context, member), members)
+    # A thread would end the pipeline of a step that asks about its own member.
+    ask = partial(_state_of, context)
+    states = [ask(members[0])] if len(members) == 1 else parallel_map(ask, members)
     alive = [member.name for member, state in zip(members, states, strict=True) if state == "serving"]
     unasked = [member.name for member, state in zip(members, states, strict=True) if state == "not examined"]
     # The plan of a restore has warned of such members.
@@ -132,12 +136,15 @@ def _probe_urls(probes: Sequence[tuple[Connection, str]]) -> list[bool]:
 def _state_of(context: Context, member: PlanMember) -> State | None:
     """Return a member's state now, or None if its host fails. The step itself reports that."""
     host, config = context.host(member), member.config
+
+    def probe() -> State | None:
+        if health.check(host, config, lambda: context.binaries_of(member)).serving:
+            return "serving"
+        return None if status.is_listening(host, config.endpoint) else "down"
+
     try:
-        with in_background(lambda: status.is_listening(host, config.endpoint)) as listening:
-            if health.check(host, config, lambda: context.binaries_of(member)).serving:
-                return "serving"
-        if not listening.result():
-            return "down"
+        if state := batching.pipelined(host, probe):
+            return state
         _, live = liveness.examine(host, config, context.binaries_of(member), liveness.read_process(host, config))
     except RequorumError:
         return None

@@ -37,6 +37,7 @@ class StepType(Generic[T, R]):
       operator may have performed it manually.
     - ``repeat``: whether a resumed run repeats the step after it has completed.
     - ``moves_data``: the step moves a member's data, or allows etcd to write to it.
+    - ``pipelined``: the step of a member is sent with its journal line, by :func:`requorum.hosts.batching.pipelined`.
     - ``wait_note``: progress text that says what the step is waiting for, and for how long at most.
     - ``unlocked``: the step does not need the members' locks.
     - ``interactive``: the step may prompt the operator.
@@ -56,6 +57,7 @@ class StepType(Generic[T, R]):
     undone_after: StepKind | None = None
     repeat: Repeat = "never"
     moves_data: bool = False
+    pipelined: bool = False
     wait_note: str = ""
     unlocked: bool = False
     interactive: bool = False

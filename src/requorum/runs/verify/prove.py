@@ -20,8 +20,9 @@ from requorum.base.runtime.polling import attempts
 from requorum.base.shell import shellwords
 from requorum.deployments.config import MemberConfig
 from requorum.etcd import output
+from requorum.hosts import batching
 from requorum.hosts.parallel import in_background, parallel_map
-from requorum.hosts.system import commands, net
+from requorum.hosts.system import commands, net, waiting
 from requorum.hosts.timeouts import timeout_for_size
 from requorum.runs.verify import alarms, peer_urls, same_cluster
 from requorum.survey.evidence.model import Peer, Unknown
@@ -105,8 +106,13 @@ def verify_cluster(
     joining_later: Collection[int] = (),
 ) -> Proof:
     """Wait until every member is healthy, then :func:`compare` them. Raises RequorumError at the first problem."""
-    parallel_map(lambda member: wait_healthy(member, exit_reason), members)
+    wait_all_healthy(members, exit_reason)
     return compare(members, min_revision, quiet=quiet, joining_later=joining_later)
+
+
+def wait_all_healthy(members: Sequence[Endpoint], exit_reason: ExitReason) -> None:
+    """Wait until every member is healthy. Raises RequorumError for the first that is not."""
+    parallel_map(lambda member: wait_healthy(member, exit_reason), members)
 
 
 def compare(
@@ -144,9 +150,12 @@ def compare(
         raise RequorumError(f"{lowest.member} is at revision {revision}, expected at least {min_revision}")
     # learners do not serve hashkv
     voting = [member for member, row in zip(members, rows, strict=True) if not row.learner]
-    with in_background(lambda: peer_urls.unreachable_warnings(members)) as unreachable:
+    with (
+        in_background(lambda: peer_urls.unreachable_warnings(members)) as unreachable,
+        in_background(lambda: etcdctl_json(voting[0], ["alarm", "list"])) as listed_alarms,
+    ):
         digest, compacted = _common_hash(voting, revision, max(row.db_size for row in rows), try_latest=try_latest)
-    active_alarms = alarms.parse(etcdctl_json(voting[0], ["alarm", "list"]))
+    active_alarms = alarms.parse(listed_alarms.result())
     names = {peer.id: peer.name for listed in member_lists for peer in listed or ()}
     etcdctl = shellwords.join(["etcdctl", *voting[0].flags])
     proof = Proof(
@@ -267,11 +276,17 @@ def wait_healthy(member: Endpoint, exit_reason: ExitReason, seconds: float = HEA
     """
     started = time.monotonic()
     config, host = member.config, member.host
+
+    def ask() -> tuple[health.Health, str]:
+        if host.has_python and config.endpoint.startswith("http"):
+            batching.later(host, waiting.wait_for_port, config.endpoint, waiting.TURN_SECONDS)
+        probe = health.check(host, config, lambda: member.binaries, usually=True)
+        return probe, probe.reason or health.read_fault(member)
+
     for _ in attempts(seconds, 0.1 if host.has_python else 0.3):
-        probe = health.check(host, config, lambda: member.binaries)
+        probe, reason = batching.pipelined(host, ask)
         if not probe.serving and time.monotonic() > started + GRACE_SECONDS and (cause := exit_reason(config)):
             raise RequorumError(f"{member.name} is not running: {cause}", hint="fix that cause, then resume the run")
-        reason = probe.reason or health.read_fault(member)
         if not reason or (host.call(net.probe_port, config.endpoint) and _serves_despite_health(member)):
             return
     raise NotHealthy(

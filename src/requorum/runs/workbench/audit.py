@@ -15,7 +15,7 @@ from requorum.etcd.faults import EtcdFileError
 from requorum.etcd.mvcc import dbfile
 from requorum.etcd.mvcc.digests import Digests, choose_checkpoints
 from requorum.hosts.connection import Connection
-from requorum.hosts.parallel import parallel_map
+from requorum.hosts.parallel import in_background, parallel_map
 from requorum.hosts.system import commands
 from requorum.runs.workbench import build
 
@@ -89,7 +89,9 @@ def read_ahead(members: Sequence[Db], revision: int) -> PrecomputedDigests | Non
     key = secrets.token_hex(32)
     try:
         readable = [db for db in members if db.host.has_python]
-        marks, stamped = _marks(readable, revision), parallel_map(_cache_key, readable)
+        with in_background(lambda: parallel_map(_cache_key, readable)) as stamps:
+            marks = _marks(readable, revision)
+        stamped = stamps.result()
         results = zip(stamped, parallel_map(_reader(key, marks), readable), strict=True)
     except (RequorumError, OSError):
         return None

@@ -97,32 +97,29 @@ def with_provenance(
     # A comparison with a snapshot covers only the live keys, so it does not confirm the older records.
     names = {member.name for member in members}
     between_members = [item for item in comparisons if all(result.member in names for result in item.stands)]
-    checked = []
-    for member in members:
+
+    def check(member: MemberEvidence) -> MemberEvidence:
         db = member.sound_db
-        if db and not db.reapplied and connection_of(member).has_python:
-            unsettled = member.name in differing or _was_removed(member, members)
-            settled = 0 if unsettled else _settled_revision(member, db, between_members)
-            if settled < db.revision and not _wal_wrote_newer_records(member, db, settled, connection_of):
-                same_timeline = [other for other in members if _may_share_timeline(member, other, comparisons, forks)]
-                member = _check_against_wals(member, db, same_timeline, connection_of, forks)
-                db = member.sound_db or db
-                if not db.of_its_log and (
-                    db.known_footing is None or db.known_footing.kind in ("records", "start", "beyond")
-                ):
-                    why = altered_dbs.check_against_wals(member, db, same_timeline, connection_of, forks)
-                    why = why or altered_dbs.check_against_copies(
-                        member,
-                        db,
-                        _settled_revision(member, db, between_members),
-                        same_timeline,
-                        connection_of,
-                        snapshots,
-                        host_of,
-                    )
-                    member = dataclasses.replace(member, db=_as_altered(db, why)) if why else member
-        checked.append(member)
-    return checked
+        if not db or db.reapplied or not connection_of(member).has_python:
+            return member
+        confirmed = _settled_revision(member, db, between_members)
+        settled = 0 if member.name in differing or _was_removed(member, members) else confirmed
+        if settled >= db.revision or _wal_wrote_newer_records(member, db, settled, connection_of):
+            return member
+        same_timeline = [other for other in members if _may_share_timeline(member, other, comparisons, forks)]
+        member = _check_against_wals(member, db, same_timeline, connection_of, forks)
+        db = member.sound_db or db
+        if db.of_its_log or (db.known_footing and db.known_footing.kind not in ("records", "start", "beyond")):
+            return member
+        why = altered_dbs.check_against_wals(member, db, same_timeline, connection_of, forks)
+        if not why:
+            confirmed = _settled_revision(member, db, between_members)
+            why = altered_dbs.check_against_copies(
+                member, db, confirmed, same_timeline, connection_of, snapshots, host_of
+            )
+        return dataclasses.replace(member, db=_as_altered(db, why)) if why else member
+
+    return parallel_map(check, members)
 
 
 def _as_altered(db: DbEvidence, why: str) -> DbEvidence:

@@ -2,6 +2,7 @@
 
 import os
 from collections.abc import Sequence
+from functools import partial
 from pathlib import Path
 
 from requorum.base.errors import RequorumError, Unreachable
@@ -9,6 +10,7 @@ from requorum.deployments import units
 from requorum.deployments.config import MemberConfig
 from requorum.deployments.values import Deployment
 from requorum.etcd import versions
+from requorum.hosts import batching
 from requorum.hosts.connection import Connection
 from requorum.hosts.etcd_programs import binaries
 from requorum.hosts.etcd_programs.binaries import Binaries
@@ -22,11 +24,8 @@ def find(connection: Connection, deployment: Deployment, config: MemberConfig) -
     Search the directory of the deployment's own etcd first, then the standard path. If a containerized member has no
     matching binaries on its host, search its container.
     """
-    own_directories = [deployment.programs_in] if deployment.programs_in else []
     try:
-        etcd_binaries = connection.call(
-            binaries.find, [*own_directories, *commands.PATH.split(":")], server=units.server_of(deployment)
-        )
+        etcd_binaries = batching.result_of(connection, search_of(deployment))
         if deployment.image and not _matches_image(etcd_binaries, deployment):
             raise RequorumError(
                 f"etcd in {etcd_binaries.folder} is version {etcd_binaries.version}, but the member's container "
@@ -39,6 +38,12 @@ def find(connection: Connection, deployment: Deployment, config: MemberConfig) -
         if deployment.image:
             return _find_in_container(connection, deployment, config, err.message)
         return Unknown(code="failed", unknown=err.message)
+
+
+def search_of(deployment: Deployment) -> "partial[Binaries]":
+    """Return the call that searches a member's host for its binaries."""
+    own_directories = [deployment.programs_in] if deployment.programs_in else []
+    return partial(binaries.find, [*own_directories, *commands.PATH.split(":")], server=units.server_of(deployment))
 
 
 def _matches_image(etcd_binaries: Binaries, deployment: Deployment) -> bool:

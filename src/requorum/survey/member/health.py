@@ -15,6 +15,7 @@ from dataclasses import dataclass
 from requorum.base.errors import RequorumError, Unreachable
 from requorum.deployments.config import MemberConfig
 from requorum.etcd import output
+from requorum.hosts import batching
 from requorum.hosts.connection import Connection
 from requorum.hosts.etcd_programs.binaries import Binaries
 from requorum.hosts.system import commands, net
@@ -39,10 +40,11 @@ class Health:
     reason: str = ""
 
 
-def check(host: Connection, config: MemberConfig, find: FindBinaries) -> Health:
-    """Return a member's health, ignoring alarms. Needs no credentials."""
+def check(host: Connection, config: MemberConfig, find: FindBinaries, *, usually: bool = False) -> Health:
+    """Return a member's health, ignoring alarms. Needs no credentials. A pipeline expects it to be as ``usually``."""
+    tls = config.tls
     try:
-        if host.call(net.probe_health, config.endpoint, config.tls.ca, config.tls.cert, config.tls.key):
+        if batching.expect(usually, host, net.probe_health, config.endpoint, tls.ca, tls.cert, tls.key):
             return Health(serving=True)
         return Health(serving=False, reason=f"nothing is listening at {config.endpoint}, or the member has no leader")
     except OSError as err:

@@ -9,6 +9,7 @@ from urllib.parse import urlsplit
 
 from requorum.base.errors import RequorumError
 from requorum.deployments.config import MemberConfig
+from requorum.hosts import batching
 from requorum.hosts.connection import Connection
 from requorum.hosts.etcd_programs.binaries import Binaries
 from requorum.hosts.parallel import parallel_map
@@ -25,7 +26,7 @@ HASH_SECONDS = 15.0
 
 def is_listening(connection: Connection, url: str) -> bool:
     """Return whether the host can connect to ``url``."""
-    return connection.call(net.probe_port, url)
+    return batching.expect(False, connection, net.probe_port, url)
 
 
 def find_endpoint(connection: Connection, config: MemberConfig, binaries: Binaries, ports: Sequence[int]) -> str:

@@ -12,7 +12,7 @@ from requorum.base.errors import RequorumError
 from requorum.base.runtime.polling import wait_until
 from requorum.base.shell.shellwords import BACKGROUND, Line, line
 from requorum.hosts.parallel import Task
-from requorum.hosts.system import files
+from requorum.hosts.system import files, waiting
 from requorum.plans.model import Plan
 from requorum.runs.support.context import Context, save_snapshot
 from requorum.runs.support.manual_commands import etcdctl_argv, work_path
@@ -54,11 +54,12 @@ def snapshot_name(plan: Plan) -> str:
 def do(context: Context, _: None) -> SnapshotStarted:
     """Start saving a snapshot to the work directory of a running member, and return once data begins to arrive."""
     path, host = snapshot_path(context), context.host(context.plan.speaker)
-    if host.call(files.check_exists, path):
+    is_first_attempt = context.fresh and not context.snapshot_tasks
+    if not is_first_attempt and host.call(files.check_exists, path):
         return SnapshotStarted(path=str(path))
     task = Task(lambda: save_snapshot(context, context.plan.speaker, path))
     context.snapshot_tasks.append(task)
-    if not wait_until(lambda: task.wait(0) or _has_data(context, path), FIRST_BYTE_SECONDS, 0.02):
+    if not wait_until(lambda: task.wait(0) or _has_data(context, path), FIRST_BYTE_SECONDS, 0):
         reasons = [reason for member in context.plan.started if (reason := context.down_reason(member.config))]
         message = f"{context.plan.speaker.name} sent no snapshot data within {FIRST_BYTE_SECONDS:.0f} s"
         raise RequorumError("; ".join([message, *reasons]))
@@ -85,9 +86,8 @@ def finish_saving(context: Context, result: Callable[[], None]) -> str:
 
 
 def _has_data(context: Context, path: Path) -> bool:
-    host = context.host(context.plan.speaker)
-    _, size = host.call(files.measure_room, path.parent, [path.with_name(f"{path.name}.part"), path])
-    return size > 0
+    paths = [path.with_name(f"{path.name}.part"), path]
+    return context.host(context.plan.speaker).call(waiting.wait_for_data, paths, waiting.TURN_SECONDS)
 
 
 def snapshot_path(context: Context) -> Path:

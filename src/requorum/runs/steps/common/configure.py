@@ -5,7 +5,6 @@ from dataclasses import dataclass, field
 from requorum.base.errors import RequorumError
 from requorum.base.shell.shellwords import Line, comment
 from requorum.deployments import kinds, units
-from requorum.hosts import batching
 from requorum.hosts.system import files
 from requorum.plans import configuration
 from requorum.plans.model import Plan, PlanMember
@@ -65,20 +64,17 @@ def do(context: Context, member: PlanMember) -> Configured:
     """Write the settings that the member needs to start, and lift its fence. The original configuration is preserved."""
     driver, host = kinds.driver_for(member.deployment), context.host(member)
     changes = configuration.permanent_settings(context.plan, member)
-    with batching.remembering(host):
-        skipped = units.uneditable(host, member.deployment, changes)  # etcd ignores these once it has a WAL
-        if driver.fenced_by(host, member.deployment):
-            if _needs_joining_wal(context.plan, member) or (skipped and member.role == "replace"):
-                _prepare_join(context, member)
-            require_stopped(context, member)
-        if (
-            member.role == "replace" and member.deployment.supervised
-        ):  # its host may have missed the end of an earlier run
-            layouts = [(other.host, other.place) for other in context.members]
-            is_finished = leftover_fences.finished_on(context.connections, layouts)
-            leftover_fences.release(host, lambda run: run in context.plan.earlier_runs or is_finished(run))
-        temporary = configuration.first_start_settings(context.plan, member)
-        edits.lift_fence(context, member, changes, temporary)
+    skipped = units.uneditable(host, member.deployment, changes)  # etcd ignores these once it has a WAL
+    if driver.fenced_by(host, member.deployment):
+        if _needs_joining_wal(context.plan, member) or (skipped and member.role == "replace"):
+            _prepare_join(context, member)
+        require_stopped(context, member)
+    if member.role == "replace" and member.deployment.supervised:  # its host may have missed the end of an earlier run
+        layouts = [(other.host, other.place) for other in context.members]
+        is_finished = leftover_fences.finished_on(context.connections, layouts)
+        leftover_fences.release(host, lambda run: run in context.plan.earlier_runs or is_finished(run))
+    temporary = configuration.first_start_settings(context.plan, member)
+    edits.lift_fence(context, member, changes, temporary)
     return Configured(settings={name: value for name, value in changes.items() if name not in skipped})
 
 
@@ -107,4 +103,5 @@ STEP = StepType(
     undo_title="fence and stop the started members",
     moves_data=True,
     undo_sequential=True,
+    pipelined=True,
 )

@@ -8,7 +8,6 @@ from requorum.base.errors import RequorumError
 from requorum.base.shell.shellwords import Line
 from requorum.deployments import kinds
 from requorum.deployments.values import MANUAL_FENCE_PREFIX
-from requorum.hosts import batching
 from requorum.hosts.system import processes
 from requorum.plans.model import Plan, PlanMember, stages_early
 from requorum.runs.steps.common import start
@@ -45,8 +44,7 @@ def do(context: Context, member: PlanMember) -> Fenced:
     )
     refuse_if_live(context, [member], changed)
     driver, host, deployment = kinds.driver_for(member.deployment), context.host(member), member.deployment
-    with batching.remembering(host):
-        edits.preserve(context, member)  # a config file may have been written over an earlier attempt's fence
+    edits.preserve(context, member)  # a config file may have been written over an earlier attempt's fence
     driver.fence(host, deployment, context.plan.run)
     stopped = driver.stop(host, deployment, member_directories(member))
     start_outcome = driver.verify_fence(
@@ -119,4 +117,5 @@ STEP = StepType(
     undo=undo,
     undo_title="restore the original configuration",
     undo_sequential=True,
+    pipelined=True,
 )

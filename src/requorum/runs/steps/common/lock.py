@@ -1,5 +1,6 @@
 """Lock a member for this run."""
 
+from collections.abc import Callable
 from dataclasses import dataclass
 from functools import partial
 from pathlib import Path
@@ -43,29 +44,39 @@ def do(context: Context, member: PlanMember) -> Locked:
     """
     _check_all_at_once(context, member)
     if member.name not in context.checked_before_lock:
-        _check(context, member)
+        _check(context, member, partial(space_needed, context, member))
     elif obstacle := context.checked_before_lock.pop(member.name):
         raise obstacle
     kinds.provide_storage(context.host(member), member.deployment)
-    host = context.host(member)
-    work = context.work_dir(member)
+    return batching.pipelined(context.host(member), partial(_take_lock, context, member))
+
+
+def _take_lock(context: Context, member: PlanMember) -> Locked:
+    host, work = context.host(member), context.work_dir(member)
+    host.call(files.make_dir, work)
+    host.call(files.write_unless_exists, work / "plan.json", msgspec.json.encode(context.journal.agreed))
     is_stale = partial(_is_lock_stale, context, member)
-    with batching.deferring(host):
-        host.call(files.make_dir, work)
-        host.call(files.write_unless_exists, work / "plan.json", msgspec.json.encode(context.journal.agreed))
-        earlier = lock.acquire(
-            host, member, context.plan.run, context.epoch, take_over=context.take_over, has_ended=is_stale
-        )
+    earlier = lock.acquire(
+        host, member, context.plan.run, context.epoch, take_over=context.take_over, has_ended=is_stale
+    )
+    if context.fresh:  # no earlier connection can be writing to this journal
+        _reserve_journal(context, member)
     lock.claim_host(host, member)
     if journal.is_run_name(earlier):
         unblock_clients(host, member)
         if member.pod_image:
             pin_images.unpin(host, earlier)
         context.journal.record_takeover(earlier, member)
+    if not context.fresh:
+        _reserve_journal(context, member)
+    return Locked(work=str(work))
+
+
+def _reserve_journal(context: Context, member: PlanMember) -> None:
     # Daily shutdowns would accumulate reserved space, and a full disk must not prevent etcd from being stopped.
     if not context.plan.switches:
-        host.call(append_only.reserve, work / "journal.jsonl", journal.RESERVED_BYTES)
-    return Locked(work=str(work))
+        path = context.work_dir(member) / "journal.jsonl"
+        context.host(member).call(append_only.reserve, path, journal.RESERVED_BYTES)
 
 
 def _check_all_at_once(context: Context, current: PlanMember) -> None:
@@ -77,34 +88,41 @@ def _check_all_at_once(context: Context, current: PlanMember) -> None:
     members = [member for member in context.members if member.name in names]
     if current != members[0] or context.plan.switches or not context.fresh:
         return
-    if any(parallel_map(partial(_may_be_locked, context), members)):
-        return
-    obstacles = parallel_map(partial(_find_obstacle, context), members)
-    context.checked_before_lock.update(zip((member.name for member in members), obstacles, strict=True))
+    check_one = partial(_check_unless_locked, context)
+    for checked in parallel_map(check_one, members):
+        context.checked_before_lock.update(checked)
 
 
-def _may_be_locked(context: Context, member: PlanMember) -> bool:
+def _check_unless_locked(context: Context, member: PlanMember) -> dict[str, Exception | None]:
+    """Return a member's name with the result of its check, or nothing if the check must wait for its turn."""
+    host = context.host(member)
+
+    def check() -> dict[str, Exception | None]:
+        try:
+            if batching.expect(False, host, files.check_exists, lock.path_of(member)):
+                return {}
+        except (RequorumError, OSError):
+            return {}  # the member's own step reports the error
+        _check(context, member, lambda: needed_bytes)
+        return {member.name: None}
+
     try:
-        return context.host(member).call(files.check_exists, lock.path_of(member))
+        needed_bytes = space_needed(context, member)  # this asks the source's host
     except (RequorumError, OSError):
-        return True  # the member's own step reports the error
-
-
-def _find_obstacle(context: Context, member: PlanMember) -> Exception | None:
+        return {}
     try:
-        _check(context, member)
+        return batching.pipelined(host, check)
     except (RequorumError, OSError) as err:
-        return err
-    return None
+        return {member.name: err}
 
 
-def _check(context: Context, member: PlanMember) -> None:
+def _check(context: Context, member: PlanMember, needed_bytes: Callable[[], int]) -> None:
     """Raise RequorumError if the run must not lock a member, or could not do its work there."""
     refuse_if_live(context, [member])
     if context.plan.switches:
         _require_image(context, member)
     elif context.fresh:
-        probe_disk(context, member, space_needed(context, member))
+        probe_disk(context, member, needed_bytes())
         require_binaries_and_image(context, member)
 
 

@@ -6,7 +6,6 @@ from pathlib import Path
 from requorum.base.errors import RequorumError
 from requorum.base.shell.shellwords import Line, comment, join, line
 from requorum.deployments import kinds
-from requorum.hosts import batching
 from requorum.hosts.connection import Connection
 from requorum.hosts.system import files
 from requorum.plans.model import Plan, PlanMember
@@ -43,8 +42,7 @@ def do(context: Context, member: PlanMember) -> PreflightResult:
     if member.role == "start":
         copy_aside.verify_copies(context, member)
     pin_images.renew(context, context.plan.host(member.host))
-    with batching.remembering(host):
-        require_startable(context, member)
+    require_startable(context, member)
     return PreflightResult(free=host.call(files.measure_free_space, Path(member.place.data_dir)))
 
 
@@ -87,4 +85,5 @@ STEP = StepType(
     do=do,
     result=PreflightResult,
     repeat="until data is moved",
+    pipelined=True,
 )

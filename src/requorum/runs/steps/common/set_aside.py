@@ -8,7 +8,7 @@ from requorum.base.messages.hint import Hint
 from requorum.base.messages.suggestion import suggest
 from requorum.base.shell.shellwords import Line
 from requorum.deployments import kinds
-from requorum.hosts.parallel import parallel_map
+from requorum.hosts import batching
 from requorum.hosts.system import files, member_files, ownership
 from requorum.plans.model import Plan, PlanMember, dir_pairs
 from requorum.runs.state.journal import Journal
@@ -37,7 +37,7 @@ def do(context: Context, member: PlanMember) -> SetAside:
     """
     require_fenced(context, member)
     host, data_dir = context.host(member), Path(member.place.data_dir)
-    if not host.call(files.check_exists, data_dir):
+    if not batching.expect(True, host, files.check_exists, data_dir):
         host.call(files.write_durably, context.work_dir(member) / "made-data-dir", b"")
         host.call(files.make_dir, data_dir)
     moved = move_out(context, member, "old", others=member.role == "replace")
@@ -45,8 +45,8 @@ def do(context: Context, member: PlanMember) -> SetAside:
     if member.role == "replace" and kinds.denied_paths(host, member.deployment, member.config):
         host.call(ownership.give_to_user, data_dir, Path(member.place.wal_dir), member.deployment.user)
     kept = parts(context, member, "old")
-    listings = parallel_map(lambda part: host.call(member_files.list_sizes, Path(part.kept), wal=part.is_wal), kept)
-    return SetAside(moved=moved, files=tuple(file for listing in listings for file in listing))
+    listings = [batching.later(host, member_files.list_sizes, Path(part.kept), wal=part.is_wal) for part in kept]
+    return SetAside(moved=moved(), files=tuple(file for listing in listings for file in listing()))
 
 
 def undo(context: Context, member: PlanMember) -> None:
@@ -96,4 +96,5 @@ STEP = StepType(
     undo=undo,
     undo_title="restore the old data",
     moves_data=True,
+    pipelined=True,
 )

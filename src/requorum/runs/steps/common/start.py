@@ -7,12 +7,10 @@ from pathlib import Path
 
 from requorum.base.shell.shellwords import Line
 from requorum.deployments import hostfile, kinds, rereading
-from requorum.hosts import batching
-from requorum.hosts.system import processes
 from requorum.plans.model import Plan, PlanMember
 from requorum.runs.steps.common import pin_images, stop_services
 from requorum.runs.support import manual_commands
-from requorum.runs.support.context import Context, member_directories
+from requorum.runs.support.context import Context, is_running, member_directories
 from requorum.runs.support.step_type import StepType
 from requorum.survey.member import health
 
@@ -44,11 +42,10 @@ def runbook_lines(plan: Plan, member: PlanMember) -> tuple[Line, ...]:
 def do(context: Context, member: PlanMember) -> Started:
     """Start the member's etcd without waiting for quorum, which needs the other members to start too."""
     host, driver = context.host(member), kinds.driver_for(member.deployment)
-    with batching.remembering(host):
-        digest = _digest_config(context, member)
+    digest = _digest_config(context, member)
     if _needs_restart(context, member, digest):
         driver.stop(host, member.deployment, member_directories(member))
-    if host.call(processes.find_holders, member_directories(member)):
+    if is_running(context, member):
         return Started(already=True, config=digest)
     pin_images.renew(context, context.plan.host(member.host))
     driver.start(host, member.deployment, Path(context.binaries_of(member).etcd))
@@ -86,4 +83,5 @@ STEP = StepType(
     repeat="always",  # the member may have been stopped in the meantime
     moves_data=True,
     staggered=True,
+    pipelined=True,
 )

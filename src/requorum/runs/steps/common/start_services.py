@@ -10,6 +10,7 @@ from requorum.base.shell.shellwords import Line
 from requorum.deployments.controlplane import components, programs, readiness
 from requorum.deployments.controlplane import manual_commands as service_commands
 from requorum.deployments.staticpod.values import ControlPod
+from requorum.hosts import batching
 from requorum.hosts.connection import Connection
 from requorum.plans import purposes
 from requorum.plans.model import Plan, PlanHost, host_of
@@ -18,6 +19,9 @@ from requorum.runs.support.context import Context
 from requorum.runs.support.manual_commands import restore_pod
 from requorum.runs.support.step_type import StepType
 from requorum.survey.evidence.model import Service
+
+Fences = dict[components.Component, tuple[str, ...]]
+"""The runs that fence each component."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -50,20 +54,24 @@ def do(context: Context, host: PlanHost) -> StartedServices:
     connection, host = context.connections[host.name], _without_held(context.plan, host)
     own_fences = [context.plan.run, *stop_services.inherited_fences(context.plan)]
     services = _in_start_order(context.plan, host)
-    components.unfence(connection, services, own_fences, reload=not _reloads_at_unlock(context, host))
-    components.start(connection, services, wait=True)
+
+    def start() -> Fences:
+        components.unfence(connection, services, own_fences, reload=not _reloads_at_unlock(context, host))
+        components.start(connection, services, wait=True)
+        return components.read_all_fences(connection, services)
+
+    fences = batching.pipelined(connection, start)
     # With kubeadm, an API server uses its local etcd, so it cannot become ready until that member has rejoined.
     rejoins = any(member.rejoins and member.host == host.name for member in context.plan.members)
     servers = [pod for pod in host.pods if pod.program == programs.API_SERVER]
     _restore_pods(context, host, servers, own_fences)
-    not_ready = wait_until_ready(connection, host) if servers and not rejoins else ()
+    not_ready = _wait_for_unfenced(connection, host, fences) if servers and not rejoins else ()
     _restore_pods(context, host, [pod for pod in host.pods if pod not in servers], own_fences)
     if not (rejoins or not_ready):
-        not_ready = wait_until_ready(connection, host)
+        not_ready = _wait_for_unfenced(connection, host, fences)
     wanted: list[components.Component] = [*(it for it in services if it.wanted), *host.pods]
-    fenced = {
-        components.name_of(it): runs for it, runs in components.read_all_fences(connection, wanted).items() if runs
-    }
+    fences |= components.read_all_fences(connection, host.pods)
+    fenced = {components.name_of(it): fences[it] for it in wanted if fences[it]}
     started = [name for name in map(components.name_of, wanted) if name not in fenced]
     return StartedServices(
         started=tuple(started),
@@ -99,10 +107,14 @@ def _in_start_order(plan: Plan, host: PlanHost) -> tuple[Service, ...]:
 
 def wait_until_ready(connection: Connection, host: PlanHost) -> tuple[str, ...]:
     """Wait for the unfenced part of a host's control plane. Return a message for each component that does not work."""
+    return _wait_for_unfenced(connection, host, components.read_all_fences(connection, host.services))
+
+
+def _wait_for_unfenced(connection: Connection, host: PlanHost, fences: Fences) -> tuple[str, ...]:
     # A disabled unit that had failed is not started, but nobody chose to stop it, so it is reported.
     covered = {it.program for it in host.components if components.is_wanted(it)}
     expected = [it for it in host.services if it.wanted or (it.active == "failed" and it.program not in covered)]
-    watched = [it for it, runs in components.read_all_fences(connection, expected).items() if not runs]
+    watched: list[components.Component] = [it for it in expected if not fences[it]]
     kubelets = components.kubelets_in(host.services)
     if any(it in watched or components.read_state(connection, it).running for it in kubelets):
         watched += [pod for pod in host.pods if not components.read_fences(connection, pod)]

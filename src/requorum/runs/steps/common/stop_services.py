@@ -45,9 +45,14 @@ def do(context: Context, host: PlanHost) -> Stopped:
         context.members,
         "etcd is still running and was not changed, but the services that write to it may have been stopped",
     )
-    for member in _members_to_fence(context, host):
-        kinds.driver_for(member.deployment).prepare_fence(context.host(member), member.deployment)
-    return fence(context.connections[host.name], host, context.plan.run, components.GRACE_WITHOUT_ETCD)
+    connection = context.connections[host.name]
+
+    def prepare_and_stop() -> Stopped:
+        for member in _members_to_fence(context, host):
+            kinds.driver_for(member.deployment).prepare_fence(connection, member.deployment)
+        return fence(connection, host, context.plan.run, components.GRACE_WITHOUT_ETCD)
+
+    return batching.pipelined(connection, prepare_and_stop)
 
 
 def _members_to_fence(context: Context, host: PlanHost) -> list[PlanMember]:

@@ -5,7 +5,6 @@ from dataclasses import dataclass
 from requorum.base.shell.shellwords import Line, line
 from requorum.deployments import kinds
 from requorum.deployments.controlplane import components
-from requorum.hosts import batching
 from requorum.hosts.system import systemd
 from requorum.plans.model import Plan, PlanMember
 from requorum.runs.state import lock
@@ -28,10 +27,9 @@ def runbook_lines(_: Plan, member: PlanMember) -> tuple[Line, ...]:
 def do(context: Context, member: PlanMember) -> Unlocked:
     """Release the member's lock. Set-aside data is kept until ``requorum cleanup``."""
     host = context.host(member)
-    with batching.deferring(host):
-        kinds.driver_for(member.deployment).clear_temporary_settings(host, member.deployment)
-        if units := components.unit_names(context.plan.host(member.host).services):
-            host.call(systemd.reload_if_stale, units)
+    kinds.driver_for(member.deployment).clear_temporary_settings(host, member.deployment)
+    if units := components.unit_names(context.plan.host(member.host).services):
+        host.call(systemd.reload_if_stale, units)
     if context.plan.kind != "shutdown":
         shutdown_record.close(host, member.place, member.config, context.plan.run, again=context.plan.switches)
     lock.release(host, member, context.plan.run)
@@ -46,4 +44,5 @@ STEP = StepType(
     result=Unlocked,
     repeat="always",
     unlocked=True,
+    pipelined=True,
 )

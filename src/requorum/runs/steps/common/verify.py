@@ -5,6 +5,7 @@ from dataclasses import replace
 from requorum.base.errors import RequorumError
 from requorum.base.messages.reasons import Reason, add_warnings, reasons_of
 from requorum.base.shell.shellwords import Line, chain, line
+from requorum.hosts.parallel import in_background
 from requorum.plans.correction import has_new_peer_urls
 from requorum.plans.model import Plan
 from requorum.plans.recover import seen_revision_warning
@@ -76,9 +77,9 @@ def do(context: Context, _: None) -> Proof:
     min_revision = context.min_revision + own_writes
     try:
         with first_election.hastened(context):
-            proof = prove.verify_cluster(
-                context.clients(), min_revision, context.down_reason, quiet=quiet, joining_later=rejoining
-            )
+            prove.wait_all_healthy(context.clients(), context.down_reason)
+        with in_background(lambda: kubernetes.kubernetes_notes(context.clients()[0]) if quiet else ()) as notes:
+            proof = prove.compare(context.clients(), min_revision, quiet=quiet, joining_later=rejoining)
     except Denied as err:
         if context.plan.kind == "replace member":
             raise
@@ -93,8 +94,8 @@ def do(context: Context, _: None) -> Proof:
     quota_warnings = nospace.clear_alarm(context, context.clients(), proof) if proof.hash else ()
     if quota_warnings:
         proof = prove.compare(context.clients(), min_revision, quiet=quiet, joining_later=rejoining)
-    if context.plan.kind != "replace member" and proof.hash:
-        proof = replace(proof, notes=(*proof.notes, *kubernetes.kubernetes_notes(context.clients()[0])))
+    if proof.hash:
+        proof = replace(proof, notes=(*proof.notes, *notes.result()))
     proof = add_warnings(proof, *url_warnings, *quota_warnings)
     plan = context.plan
     reached = proof.revision - plan.bump - own_writes

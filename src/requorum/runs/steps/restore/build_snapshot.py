@@ -3,6 +3,7 @@
 import os
 from collections.abc import Iterator
 from dataclasses import dataclass, replace
+from functools import partial
 from pathlib import Path
 
 from requorum.base.errors import Refused, RequorumError
@@ -13,6 +14,7 @@ from requorum.etcd import datadir
 from requorum.etcd.messages import Entry
 from requorum.etcd.wal import waldir
 from requorum.hosts import batching, transfer
+from requorum.hosts.connection import Connection
 from requorum.hosts.location import Location
 from requorum.hosts.parallel import in_background
 from requorum.hosts.system import files
@@ -112,10 +114,10 @@ def do(context: Context, member: PlanMember) -> BuiltSource:
     require_same_snapshot(context)
     connection = mirrors.source_reader(context)
     on_other_host = connection.name != host.name and not (connection.local and host.local)
-    with in_background(lambda: host.call(files.measure_free_space, work)) as measured:
-        size = connection.call(files.read_size, source.db) if source.db else 0
+    measure = batching.later(host, files.measure_free_space, work)
+    size = connection.call(files.read_size, source.db) if source.db else 0
     needed = min_free_space(size, builds=True) + on_other_host * size
-    free = measured.result()
+    free = measure()
     if free < needed:
         raise RequorumError(
             f"{member.name}: not enough disk space for the temporary etcd: {needed} bytes needed, {free} free in "
@@ -134,12 +136,15 @@ def do(context: Context, member: PlanMember) -> BuiltSource:
             try:
                 snapshot = _build_to_revision(context, member, recipe)
             finally:
-                with batching.deferring(host):
-                    host.call(files.remove_created, copied_db)
-                    host.call(files.remove_created, work / SLICES_DIRECTORY)
+                batching.pipelined(host, partial(_remove_all, host, copied_db, work / SLICES_DIRECTORY))
     require_same_snapshot(context)
     context.read_ahead[:] = filter(None, [reading.result()])
     return BuiltSource(path=snapshot.path, revision=snapshot.revision, size=snapshot.size)
+
+
+def _remove_all(host: Connection, *paths: Path) -> None:
+    for path in paths:
+        host.call(files.remove_created, path)
 
 
 def _require_final(context: Context, member: PlanMember) -> None:
@@ -299,4 +304,5 @@ STEP = StepType(
     runbook_lines=runbook_lines,
     do=do,
     result=BuiltSource,
+    pipelined=True,
 )

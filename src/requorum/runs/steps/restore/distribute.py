@@ -5,6 +5,7 @@ the checksum that the journal records for the tested db.
 """
 
 from dataclasses import dataclass
+from functools import partial
 from pathlib import Path
 
 from requorum.base.errors import Refused, RequorumError
@@ -57,27 +58,43 @@ def do(context: Context, _: None) -> Distributed:
     source = restored_db(context, owner)
     measured = Task(lambda: context.host(owner).call(files.read_size, str(source)), daemon=True)
     others = [member for member in context.plan.started if member.name != owner.name]
-    has_it = parallel_map(lambda member: _matches(context, member, restored_db(context, member), expected), others)
-    lacking = [member for member, matches in zip(others, has_it, strict=True) if not matches]
-    size = measured.result()
     relayed = context.sent_ahead.pop(expected, None)
     if relayed is None:  # this process has not verified the copies
-        paths = [(member, stage.incoming_db(context, member)) for member in lacking]
-        targets = [(member, str(path)) for member, path in paths if not _matches(context, member, path, expected)]
-        for member, _path in targets if stages_early(context.plan) else ():
+        relayed = _send_missing(context, others, expected, measured.result())
+
+    def accept(member: PlanMember) -> bool:
+        return batching.pipelined(context.host(member), partial(_accept, context, member, expected))
+
+    sent = sum(parallel_map(accept, others))
+    return Distributed(sha256=expected, sent=sent, relayed=relayed, bytes=measured.result())
+
+
+def _send_missing(context: Context, members: list[PlanMember], sha256: str, size: int) -> int:
+    """Send the db to those who have it neither staged nor waiting. Return how many copies this machine has relayed."""
+
+    def lacks_db(member: PlanMember) -> bool:
+        paths = restored_db(context, member), stage.incoming_db(context, member)
+        return not any(_matches(context, member, path, sha256) for path in paths)
+
+    lacking = [member for member, lacks in zip(members, parallel_map(lacks_db, members), strict=True) if lacks]
+    if stages_early(context.plan):
+        for member in lacking:
             stage.require_space(context, member, size)
-        relayed = sending.send(context, owner, str(source), targets, expected)
+    owner = context.plan.member(context.plan.source_on)
+    targets = [(member, str(stage.incoming_db(context, member))) for member in lacking]
+    return sending.send(context, owner, str(restored_db(context, owner)), targets, sha256)
 
-    def accept(member: PlanMember) -> None:
-        host, db = context.host(member), restored_db(context, member)
-        with batching.deferring(host):
-            if member in lacking:
-                host.call(files.remove_created, files.partial_path(db))  # from a transfer by an older release
-                host.call(files.replace_durably, stage.incoming_db(context, member), db)
-            chown_and_sync(context, member)
 
-    parallel_map(accept, others)
-    return Distributed(sha256=expected, sent=len(lacking), relayed=relayed, bytes=size)
+def _accept(context: Context, member: PlanMember, sha256: str) -> bool:
+    """Move a member's verified copy into its staged data dir. Return False if an earlier attempt has done so."""
+    host, db = context.host(member), restored_db(context, member)
+    is_new = not _matches(context, member, db, sha256)
+    if is_new:
+        host.call(files.remove_created, files.partial_path(db))  # from a transfer by an older release
+        host.call(files.replace_durably, stage.incoming_db(context, member), db)
+        batching.presume(host, partial(files.check_exists, db), True)
+    chown_and_sync(context, member)
+    return is_new
 
 
 def require_intact(context: Context) -> None:
@@ -99,7 +116,7 @@ def require_intact(context: Context) -> None:
 
 def _matches(context: Context, member: PlanMember, path: Path, sha256: str) -> bool:
     host = context.host(member)
-    return host.call(files.check_exists, path) and host.call(files.compute_sha256, path) == sha256
+    return batching.expect(False, host, files.check_exists, path) and host.call(files.compute_sha256, path) == sha256
 
 
 def _staging_result(context: Context, member: PlanMember) -> Restored:

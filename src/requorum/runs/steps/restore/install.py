@@ -36,12 +36,11 @@ def do(context: Context, member: PlanMember) -> Installed:
     """Rename the restored files into place. Files that an interrupted attempt already moved are left there."""
     require_fenced(context, member)
     host, data_dir = context.host(member), Path(member.place.data_dir)
-    with batching.deferring(host):
-        if host.call(files.check_exists, restored_db(context, member)):
-            chown_and_sync(context, member)  # the data dir's owner may have changed since staging
-        move_in(context, member, "new")
-        if not host.call(files.check_exists, data_dir / "member" / "snap" / "db"):
-            raise RequorumError(f"{member.name}: the restored db is missing from {data_dir}")
+    if batching.expect(True, host, files.check_exists, restored_db(context, member)):
+        chown_and_sync(context, member)  # the data dir's owner may have changed since staging
+    move_in(context, member, "new")
+    if not batching.expect(True, host, files.check_exists, data_dir / "member" / "snap" / "db"):
+        raise RequorumError(f"{member.name}: the restored db is missing from {data_dir}")
     if kinds.denied_paths(host, member.deployment, member.config):  # root may have made the data dir
         host.call(ownership.give_to_user, data_dir, Path(member.place.wal_dir), member.deployment.user)
     return Installed(data_dir=str(data_dir))
@@ -61,4 +60,5 @@ STEP = StepType(
     undo=undo,
     undo_title="set the restored data aside",
     moves_data=True,
+    pipelined=True,
 )

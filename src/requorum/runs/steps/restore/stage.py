@@ -11,6 +11,7 @@ restoring the snapshot on each host would take.
 import contextlib
 from collections.abc import Iterator
 from dataclasses import dataclass, field, replace
+from functools import partial
 from pathlib import Path
 
 from requorum.base.errors import Refused, RequorumError
@@ -80,20 +81,17 @@ def runbook_lines(plan: Plan, member: PlanMember) -> tuple[Line, ...]:
 
 def do(context: Context, member: PlanMember) -> Restored:
     """Write a member's new data next to its old data, replacing any incomplete earlier attempt."""
-    host, result = context.host(member), Restored()
-    if member.name == context.plan.source_on:
+    host, is_builder = context.host(member), member.name == context.plan.source_on
+    if is_builder:
         meta_pages = _take_snapshot(context, member)
-        _write_files(context, member, meta_pages)
-        result = _test(context, member, meta_pages)
     else:
-        with batching.deferring(host):
-            _clear(context, member)
-            require_space(context, member, build_snapshot.built_snapshot(context).size)
-        _write_files(context, member, None)
-    with batching.deferring(host):
-        chown_and_sync(context, member)
-        names = host.call(files.list_dir, restored_db(context, member).parent)
-    return replace(result, snap=next((name for name in names if name.endswith(".snap")), ""))
+        _clear(context, member)
+        require_space(context, member, build_snapshot.built_snapshot(context).size)
+    _write_files(context, member, meta_pages if is_builder else None)
+    chown_and_sync(context, member)
+    names = batching.later(host, files.list_dir, restored_db(context, member).parent)
+    result = _test(context, member, meta_pages) if is_builder else Restored()
+    return replace(result, snap=next((name for name in names() if name.endswith(".snap")), ""))
 
 
 def _clear(context: Context, member: PlanMember) -> None:
@@ -114,17 +112,20 @@ def _take_snapshot(context: Context, member: PlanMember) -> bytes:
     """Put the built snapshot in the place of the staged db, and return its meta pages."""
     host, work, db = context.host(member), context.work_dir(member), restored_db(context, member)
     snapshot, size = work / "source.db", build_snapshot.built_snapshot(context).size
-    if not host.call(files.check_exists, snapshot):  # an earlier attempt moved it, and may have edited it
+    if not batching.expect(
+        True, host, files.check_exists, snapshot
+    ):  # an earlier attempt moved it, and may have edited it
         if host.call(files.check_exists, db) and host.call(files.check_exists, work / META_PAGES):
             return host.call(files.read_file, work / META_PAGES)
         build_snapshot.do(context, member)  # someone has deleted the only copy
-    with batching.deferring(host):
-        _clear(context, member)
-        for path in (incoming := incoming_db(context, member), files.partial_path(incoming)):  # from a lost build host
-            host.call(files.remove_created, path)
-        require_space(context, member, 0 if _in_place(context, member) else size)
-    with _restoring(member), batching.deferring(host):
-        meta_pages = host.call(restore.read_meta_pages, snapshot)
+    _clear(context, member)
+    for path in (incoming := incoming_db(context, member), files.partial_path(incoming)):  # from a lost build host
+        host.call(files.remove_created, path)
+    with _restoring(member):
+        read_meta_pages = batching.later(host, restore.read_meta_pages, snapshot)
+    require_space(context, member, 0 if _in_place(context, member) else size)
+    with _restoring(member):
+        meta_pages = read_meta_pages()
         host.call(files.make_dir, db.parent)
         if _in_place(context, member):
             host.call(files.write_durably, work / META_PAGES, meta_pages)
@@ -151,7 +152,7 @@ def _write_files(context: Context, member: PlanMember, meta_pages: bytes | None)
     host, plan = context.host(member), context.plan
     cluster = cluster_of(plan)
     wal_dir, snap_dir = (Path(pair.kept) for pair in dir_pairs(member, plan.run, "new"))
-    with _restoring(member), batching.deferring(host):
+    with _restoring(member):
         if meta_pages is not None:
             host.call(restore.edit_db, snap_dir / "db", meta_pages, cluster, bump=plan.bump)
             host.call(files.remove_created, wal_dir)
@@ -195,12 +196,14 @@ def _send_ahead(context: Context, builder: PlanMember) -> str:
     def prepare(member: PlanMember) -> None:
         host, incoming = context.host(member), incoming_db(context, member)
         lock.check(host, member, context.plan.run)
-        with batching.deferring(host):
-            host.call(files.make_dir, incoming.parent)
-            host.call(files.remove_created, incoming)
-            require_space(context, member, build_snapshot.built_snapshot(context).size)
+        host.call(files.make_dir, incoming.parent)
+        host.call(files.remove_created, incoming)
+        require_space(context, member, build_snapshot.built_snapshot(context).size)
 
-    with in_background(lambda: parallel_map(prepare, others)) as prepared:
+    def prepare_in_one_request(member: PlanMember) -> None:
+        batching.pipelined(context.host(member), partial(prepare, member))
+
+    with in_background(lambda: parallel_map(prepare_in_one_request, others)) as prepared:
         sha256 = context.host(builder).call(files.compute_sha256, db)
     # Another host's failure must not be blamed on this one. The next step continues the transfer, and reports it.
     with contextlib.suppress(RequorumError, OSError):
@@ -295,10 +298,11 @@ def _compare_with_snapshot(context: Context, member: PlanMember, meta_pages: byt
     snapshot = db if _in_place(context, member) else context.work_dir(member) / "source.db"
     reader = _reader(context, member, db, snapshot)
     try:
-        facts = reader.call(data_dir.facts_before_restore, str(db), meta_pages)
+        read_facts = batching.later(reader, data_dir.facts_before_restore, str(db), meta_pages)
         fault = reader.call(data_dir.fault_of_restored, str(db), str(snapshot), bump=bump, meta_pages=meta_pages)
     except EtcdFileError as err:
         raise RequorumError(f"{member.name}: the restored db cannot be read: {err}") from err
+    facts = read_facts()
     if facts.damage:  # such as a bad meta page, which the restore has replaced
         raise RequorumError(f"{member.name}: the newly built snapshot is damaged: {facts.damage[0].detail}")
     if fault:
@@ -312,10 +316,9 @@ def _compare_with_snapshot(context: Context, member: PlanMember, meta_pages: byt
 def chown_and_sync(context: Context, member: PlanMember) -> None:
     """Give the restored files the same owner as the old ones, and sync them to disk."""
     host = context.host(member)
-    with batching.deferring(host):
-        for tree, directory in stored_trees(member, context.plan.run, "new"):
-            host.call(mounts.own_like_first, Path(tree), [Path(directory), Path(member.place.data_dir)])
-            host.call(mounts.sync_tree, Path(tree))
+    for tree, directory in stored_trees(member, context.plan.run, "new"):
+        host.call(mounts.own_like_first, Path(tree), [Path(directory), Path(member.place.data_dir)])
+        host.call(mounts.sync_tree, Path(tree))
 
 
 STEP = StepType(
@@ -325,4 +328,5 @@ STEP = StepType(
     runbook_lines=runbook_lines,
     do=do,
     result=Restored,
+    pipelined=True,
 )
