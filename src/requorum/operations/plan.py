@@ -109,9 +109,15 @@ def plan_recovery(
     return plan_as_chosen(world, choices)
 
 
-def plan_as_chosen(world: ClusterAccess, choices: Choices) -> PlanReport:
-    """Run :func:`plan_recovery` with the choices as one value."""
-    judged, choices = survey_as_chosen(world, choices, salvage=True)
+def plan_as_chosen(world: ClusterAccess, choices: Choices, earlier: SurveyAndVerdict | None = None) -> PlanReport:
+    """Run :func:`plan_recovery` with the choices as one value.
+
+    ``earlier`` is what :func:`survey_as_chosen` has just found through ``world`` for the same choices.
+    """
+    if earlier:
+        judged, choices = earlier, replace(choices, without=_resolve_members(earlier.survey, choices.without))
+    else:
+        judged, choices = survey_as_chosen(world, choices, salvage=True)
     survey, verdict, snapshots = judged.survey, judged.verdict, choices.snapshots
     try:
         planned = plan_from_survey(world, judged, choices)

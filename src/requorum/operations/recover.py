@@ -105,10 +105,12 @@ def recover(
     return recover_as_chosen(world, operator, choices)
 
 
-def recover_as_chosen(world: ClusterAccess, operator: Operator, choices: Choices) -> Recovery:
-    """Run :func:`recover` with the choices as one value."""
+def recover_as_chosen(
+    world: ClusterAccess, operator: Operator, choices: Choices, earlier: SurveyAndVerdict | None = None
+) -> Recovery:
+    """Run :func:`recover` with the choices as one value. ``earlier`` replaces the survey before the fence."""
     operator.gate_presence()
-    planned = plans.plan_as_chosen(world, choices)
+    planned = plans.plan_as_chosen(world, choices, earlier)
     (report,) = after_recovery.run_and_report_all([start_run(planned, world, operator)], world.where, operator, [world])
     if choices.snapshots and planned.plan.source and report.source != planned.plan.source.id:  # changed after fencing
         used = journals.load(report.run).plan.source

@@ -13,6 +13,7 @@ from requorum.cli import confirm as cli_confirm
 from requorum.cli import options, repair_options
 
 if TYPE_CHECKING:
+    from requorum.cli.guide.looking import Look
     from requorum.operations.hosts import ClusterAccess, HostSelection
     from requorum.plans.choices import Choices
 
@@ -88,7 +89,12 @@ def recover(
             "--renew-certificates, --change-address and --repair-files cannot be combined with --plan or --cluster all"
         )
     with contextlib.ExitStack() as stack:
-        clusters = [] if plan_path else stack.enter_context(hosts.open_clusters(where, choices.powered_off))
+        look: Look | None = click.get_current_context().obj  # the guide passes its latest one
+        earlier, clusters = None, []
+        if look and (surveyed := look.connected.access_for(choices)):
+            earlier, clusters = look.judged, [surveyed]
+        elif not plan_path:
+            clusters = stack.enter_context(hosts.open_clusters(where, choices.powered_off))
         for access in clusters[:1]:
             access.connections.start_logins(exclude=choices.powered_off)  # connect while the remaining modules load
         from requorum.cli.render import recovery as render_run
@@ -106,7 +112,7 @@ def recover(
             _suggest_backups(clusters[0], output)
             return code
         (access,) = clusters
-        recovery = operation.recover_as_chosen(access, operator, choices)
+        recovery = operation.recover_as_chosen(access, operator, choices, earlier)
         code = render_run.report_recovery(recovery, output)
         for fenced in recovery.left_fenced if not (yes or shown.is_guided()) else ():  # the guide makes its own offer
             # The reason can be long, and an earlier warning has given it.

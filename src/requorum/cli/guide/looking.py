@@ -1,7 +1,10 @@
 """Look at the cluster for the guide, and try its proposals, without changing anything."""
 
+import contextlib
 import itertools
 import os
+import time
+from collections.abc import Iterator
 from dataclasses import dataclass, replace
 from pathlib import Path
 
@@ -25,6 +28,51 @@ from requorum.runs.steps.common import start_services
 from requorum.runs.verify import access
 from requorum.verdict.checks import packing
 
+MAX_AGE_SECONDS = 300.0
+"""How long a look's connections and survey are used. A run probes for a leader, and surveys again, in any case."""
+
+
+class Connected:
+    """The connections of the guide's latest look. They save the later steps a login, and any download of a backup."""
+
+    def __init__(self) -> None:
+        self._opened = contextlib.ExitStack()
+        self._access: ClusterAccess | None = None
+        self._surveyed: Choices | None = None
+        self._used_until = 0.0
+
+    def open(self, where: HostSelection, choices: Choices) -> ClusterAccess:
+        """Connect for a new look. A host may have restarted since the last one."""
+        self.close()
+        self._access = self._opened.enter_context(hosts.open_cluster(where, choices.powered_off))
+        self._access.connections.start_logins(exclude=choices.powered_off)
+        return self._access
+
+    def finish_look(self, surveyed: Choices | None) -> None:
+        """Note the end of a look, with its choices if it was a full survey."""
+        self._surveyed, self._used_until = surveyed, time.monotonic() + MAX_AGE_SECONDS
+
+    @contextlib.contextmanager
+    def reach(self, where: HostSelection, choices: Choices) -> Iterator[ClusterAccess]:
+        """Yield the connections of the latest look, or new ones if those are gone."""
+        if self._access and time.monotonic() < self._used_until:
+            yield self._access
+            return
+        self.close()
+        with hosts.open_cluster(where, choices.powered_off) as cluster:
+            yield cluster
+
+    def access_for(self, choices: Choices) -> ClusterAccess | None:
+        """Return the connections if their survey can serve a recovery with these choices. Otherwise, close them."""
+        if choices != self._surveyed or time.monotonic() >= self._used_until:
+            self.close()
+        return self._access
+
+    def close(self) -> None:
+        """Close the connections, and with them any lock that a run has left."""
+        self._access, self._surveyed, self._used_until = None, None, 0.0
+        self._opened.close()
+
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Look:
@@ -37,6 +85,7 @@ class Look:
 
     judged: SurveyAndVerdict
     now: Situation
+    connected: Connected
     checked: CheckResult | None = None
 
 
@@ -64,28 +113,29 @@ def changes_the_survey(before: Answers, after: Answers) -> bool:
     return inputs(before) != inputs(after)
 
 
-def survey(where: HostSelection, answers: Answers) -> Look:
+def survey(where: HostSelection, answers: Answers, connected: Connected) -> Look:
     """Read every disk and backup in full. Raises Refused if a chosen repair cannot be made."""
     choices = answers.choices
-    with hosts.open_cluster(where, choices.powered_off) as cluster:
-        judged, _ = plan.survey_as_chosen(cluster, choices, salvage=True)
-        repaired, _ = plan.with_repairs(cluster, judged, choices)
-        problem = access.check_on_disk(judged.survey, cluster.connections)
-        if problem is None and (source := judged.verdict.source) and source.from_snapshot:
-            problem = access.check_on_disk(judged.survey, cluster.connections, source)
-        now = replace(
-            Blockers(cluster, repaired).situation(answers),
-            needs_password=problem is not None and problem.kind == "missing",
-            expired=_has_expired_while_serving(cluster, repaired),
-        )
-    return Look(judged=judged, now=now)
+    cluster = connected.open(where, choices)
+    judged, _ = plan.survey_as_chosen(cluster, choices, salvage=True)
+    repaired, _ = plan.with_repairs(cluster, judged, choices)
+    problem = access.check_on_disk(judged.survey, cluster.connections)
+    if problem is None and (source := judged.verdict.source) and source.from_snapshot:
+        problem = access.check_on_disk(judged.survey, cluster.connections, source)
+    now = replace(
+        Blockers(cluster, repaired).situation(answers),
+        needs_password=problem is not None and problem.kind == "missing",
+        expired=_has_expired_while_serving(cluster, repaired),
+    )
+    connected.finish_look(choices)
+    return Look(judged=judged, now=now, connected=connected)
 
 
-def run_check(where: HostSelection, answers: Answers) -> Look:
+def run_check(where: HostSelection, answers: Answers, connected: Connected) -> Look:
     """Check a cluster that should be serving. This is quicker than a survey, and compares the members' data."""
-    with hosts.open_cluster(where, answers.choices.powered_off) as cluster:
-        checked, now = check.examine(cluster, answers)
-    return Look(judged=checked.judged, now=now, checked=checked)
+    checked, now = check.examine(connected.open(where, answers.choices), answers)
+    connected.finish_look(None)
+    return Look(judged=checked.judged, now=now, connected=connected, checked=checked)
 
 
 def wait_for_control_plane(where: HostSelection, look: Look) -> list[str]:
@@ -93,7 +143,7 @@ def wait_for_control_plane(where: HostSelection, look: Look) -> list[str]:
     servers = [host for host in planning.hosts_of(look.now.survey) if any(host.running([API_SERVER]))]
     if not servers:
         return []
-    with hosts.open_cluster(where, look.now.choices.powered_off) as cluster:
+    with look.connected.reach(where, look.now.choices) as cluster:
 
         def wait(host: PlanHost) -> tuple[str, ...]:
             with activity.waiting(host.name, lambda: "wait for the control plane"):
@@ -116,7 +166,7 @@ def _has_expired_while_serving(cluster: ClusterAccess, judged: SurveyAndVerdict)
     try:
         return bool(plan.with_repairs(cluster, judged, Choices(renew_certificates=True))[1].repair)
     except RequorumError as err:
-        cluster.where.tell(f"warning: {'; '.join(filter(None, [err.message, err.hint]))}")
+        cluster.where.tell(f"warning: {err.with_advice.text}")
         return False
 
 
@@ -136,7 +186,7 @@ def refusal_of(run: Run, where: HostSelection, look: Look) -> RequorumError | No
     """
     choices = look.now.choices
     try:
-        with hosts.open_cluster(where, choices.powered_off) as cluster:
+        with look.connected.reach(where, choices) as cluster:
             if run.args[0] == "recover":
                 _try_recovery(cluster, look, replace(choices, source=source_of(run)))
             elif run.args[0] == "fence":  # the recovery would be refused only after the outage has begun

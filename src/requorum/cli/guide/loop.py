@@ -6,6 +6,7 @@ Invariants:
 2. It changes hosts only by running the commands that it shows, each with its own confirmations.
 """
 
+import contextlib
 import copy
 import time
 from collections.abc import Sequence
@@ -44,8 +45,8 @@ _CHECK_CODES = {"ok": errors.DONE, "warning": errors.DONE_WITH_WARNINGS, "critic
 def guide(where: HostSelection) -> int:
     """Take the operator from an outage to a serving cluster, and return the exit code."""
     prompts.say("Nothing is changed until you confirm. Press Enter for the safe default.")
-    with shown.remembering():
-        return _Guide(selected=prompts.ask_for_hosts(where)).run()
+    with shown.remembering(), contextlib.closing(looking.Connected()) as connected:
+        return _Guide(selected=prompts.ask_for_hosts(where), connected=connected).run()
 
 
 @dataclass(slots=True, kw_only=True)
@@ -59,6 +60,7 @@ class _Guide:
     """
 
     selected: HostSelection
+    connected: looking.Connected
     answers: Answers = NO_ANSWERS
     ran: tuple[str, ...] = ()
     warned: bool = False
@@ -97,8 +99,9 @@ class _Guide:
         self._show(suggest("survey", "--verify", *self.answers.choices.for_survey.args), again=False)
         while True:
             try:
-                return looking.survey(self.where, self.answers)
+                return looking.survey(self.where, self.answers, self.connected)
             except (Unreachable, Refused) as err:
+                self.connected.close()
                 # No host answers, or a chosen repair cannot be made. Without a survey, there is no next action.
                 if isinstance(err, Refused) and err.code != "repair-refused":
                     raise
@@ -116,7 +119,7 @@ class _Guide:
             look = replace(look, now=replace(look.now, answers=self.answers))
             action = next_step.next_action(look.now)
             if isinstance(action, Done) and look.checked is None:
-                look = looking.run_check(self.where, self.answers)
+                look = looking.run_check(self.where, self.answers, self.connected)
             elif isinstance(action, Wait) and action.soon and time.monotonic() < deadline:
                 time.sleep(_PAUSE_SECONDS)
                 look = self._survey()
@@ -128,7 +131,7 @@ class _Guide:
     def _look_after(self, command: str) -> Look:
         """Look at the result of a command. A check is enough if that shows nothing left to do."""
         if command not in _LEAVE_IT_DOWN and self.answers.failure is None:
-            look = looking.run_check(self.where, self.answers)
+            look = looking.run_check(self.where, self.answers, self.connected)
             if isinstance(next_step.next_action(look.now), Done):
                 return look
         return self._survey()
@@ -144,6 +147,7 @@ class _Guide:
         elif isinstance(action, Ask):
             after = prompts.reply_to(action, self.answers)
         else:
+            self.connected.close()  # a helper container may be in the way of the fix
             after, self.fixed_by_hand = prompts.wait_for(action), True
         if after is None:
             return None
@@ -160,18 +164,22 @@ class _Guide:
                 raise
             prompts.say(err.message, err.hint)  # the reply was a wrong path, key or address
             self.answers = before
+            self.connected.close()
             return look
 
     def _execute(self, action: Run, look: Look) -> Look:
         name, args = action.args[0], self._show(suggest(*action.args), again=True)
         program = click.get_current_context().find_root().command
         failure = None
+        if name != "recover":  # only that command takes the connections over
+            self.connected.close()
         try:
-            self.warned |= bool(program.main(list(args), prog_name="requorum", standalone_mode=False))
+            self.warned |= bool(program.main(list(args), prog_name="requorum", standalone_mode=False, obj=look))
         except RequorumError as err:
             if err.code == "not-confirmed":
                 raise self._with_changes(err) from None
             failure = err
+        self.connected.close()
         lock.declare_idle()
         if failure is None or failure.exit_code == errors.StoppedMidway.exit_code:
             self.ran += (name,)

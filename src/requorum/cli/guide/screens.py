@@ -13,7 +13,6 @@ from requorum.cli.render.verdict import print_sources
 from requorum.cli.terminal import console, shown
 from requorum.features.objects.commands import forks
 from requorum.features.objects.reports import Fork
-from requorum.operations import hosts
 from requorum.operations.hosts import HostSelection
 from requorum.operations.support import contents, unused_snapshots
 from requorum.plans import gates
@@ -104,7 +103,7 @@ def _named_source(look: Look, action: Action) -> Source | None:
 
 def _describe_kept(where: HostSelection, look: Look, named: Source | None) -> str:
     verdict = look.now.verdict
-    with hosts.open_cluster(where, look.now.choices.powered_off) as cluster:
+    with look.connected.reach(where, look.now.choices) as cluster:
         judged = replace(look.judged, verdict=verdict)
         kept = contents.count_kept(cluster, judged, named or (None if verdict.start else verdict.source))
     return render_contents.describe_kept(kept) if kept else ""
@@ -118,7 +117,7 @@ def _find_fork(where: HostSelection, look: Look, action: Action) -> Fork | None:
         stops = bool(look.now.verdict.outliers) or (isinstance(action, Run) and shown.has("fork points"))
     if _topic(action) != "source" and (not stops or shown.has("fork") or len(look.now.survey.members) == 1):
         return None
-    with hosts.open_cluster(where, look.now.choices.powered_off) as cluster:
+    with look.connected.reach(where, look.now.choices) as cluster:
         return forks.find_fork(cluster, look.judged)
 
 
