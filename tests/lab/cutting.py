@@ -18,13 +18,13 @@ _LOCK = threading.Lock()
 
 def _kind(function, args):
     """Return the functions of a request that changes something, or the journal event that it writes."""
-    if function.__name__ == "run_calls" and args[1]:
-        return " ".join(name.partition(":")[2] for name, _, _ in args[0][: args[1] + 1])
+    if function.__name__ == "run_calls" and any(expected for *_, expected in args[0]):
+        return " ".join(dict.fromkeys(name.partition(":")[2] for name, *_ in args[0]))
     if function.__name__ in ("append_if_held", "append_missing") and args[1]:
         line = args[1][-1]
         step = next((kind for kind in (b"look-again", b"set-aside", b"configure") if kind in line), b"")
         return step and f"{function.__name__} {step.decode()}"
-    return ""
+    return function.__name__ if function.__module__.endswith(".waiting") else ""
 
 
 def main():

@@ -10,10 +10,10 @@ from lab.benchmarks.bench import COUNTING
 from .world import break_all_members
 
 pytestmark = [pytest.mark.etcd, pytest.mark.timeout(1200)]
-MAX_ROUND_TRIPS = 180
+MAX_ROUND_TRIPS = 70
 """The count varies by a few with the damage that the power cut leaves."""
-POLLS = ("net.probe_health", "files.measure_room", "systemd.show_units", "client.ctl_json")
-"""These are repeated while a program starts, so a row of them counts once."""
+POLLS = ("systemd.show_units", "waiting.wait_for_data")
+"""These are repeated on a busy machine, while a program starts. So a row of them counts once."""
 
 
 def test_round_trips_of_a_rebuild(world):
@@ -23,7 +23,14 @@ def test_round_trips_of_a_rebuild(world):
     world.assert_recovered(world.end(child).answer)
     path = json.loads(counts.read_text())["longest_path"]
     counted = [call for call, before in zip(path, ["", *path], strict=False) if call != before or call not in POLLS]
-    assert 50 < len(counted) <= MAX_ROUND_TRIPS, counted
+    assert 40 < len(counted) <= MAX_ROUND_TRIPS, counted
+
+
+@pytest.mark.parametrize(("command", "most"), [("survey", 16), ("check", 19), ("status", 17)])
+def test_round_trips_of_a_look_at_a_serving_cluster(world, command, most):
+    counts = world.folder / "counts.json"
+    world.end(world.start(command, "-o", "json", through=("-P", COUNTING, counts)), codes=(0, 3))
+    assert 5 < json.loads(counts.read_text())["round_trips"] <= most
 
 
 @pytest.mark.slow
@@ -32,7 +39,7 @@ def test_the_link_is_cut_in_each_request_with_several_actions(world):
     before, cuts, yes = world.fingerprints(), world.folder / "cuts", world.yes
     cuts.touch()
     through, words = ("-P", Path(__file__).with_name("cutting.py"), cuts), ["recover"]
-    for _ in range(20):
+    for _ in range(30):
         child = world.start(*words, *yes, "-o", "json", through=through)
         ended = world.end(child, codes=(0, 7))
         if child.process.returncode == 0:

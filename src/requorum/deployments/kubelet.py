@@ -6,7 +6,7 @@ A run's files may also fill a disk enough for kubelet to delete images or evict 
 import fnmatch
 import os
 import re
-from collections.abc import Mapping
+from collections.abc import Mapping, Sequence
 from dataclasses import dataclass
 from functools import partial
 from pathlib import Path
@@ -289,30 +289,35 @@ def disk_pressure(host: Connection, planned_bytes: Mapping[str, int]) -> str:
         image_store = host.call(image_pins.read_containerd_setting, "root") or "/var/lib/containerd"
     directories = {IMAGES: image_store, NODE: kubelet.root}
     try:
-        watched = {signal: _file_system(host, directory) for signal, directory in directories.items()}
-        by_device = {_file_system(host, directory).device: size for directory, size in planned_bytes.items()}
+        found = batching.pipelined(host, partial(_file_systems, host, [*directories.values(), *planned_bytes]))
+        watched = {signal: found[directory] for signal, directory in directories.items()}
+        by_device = {found[directory].device: size for directory, size in planned_bytes.items()}
     except (commands.ProgramError, IndexError, ValueError) as err:
         return f"cannot check whether kubelet has enough disk space: `df` gave no usable result ({err})"
     return describe_crossed(kubelet.thresholds, watched, by_device)
 
 
-def _file_system(host: Connection, directory: str) -> FileSystem:
-    """Return the file system of a directory, or of its nearest existing parent.
+def _file_systems(host: Connection, directories: Sequence[str]) -> dict[str, FileSystem]:
+    """Return the file system of each directory, or of its nearest existing parent.
 
     Raises ProgramError if ``df`` fails, and IndexError or ValueError if its output is unexpected.
     """
-    path = next(
-        (path for path in (Path(directory), *Path(directory).parents) if host.call(files.check_exists, path)), Path("/")
-    )
-    argv = ["df", "-B1", "--output=size,avail,source,target", "--", str(path)]
-    size, free, device, mount = host.call(commands.run, argv, seconds=DF_SECONDS).out.splitlines()[1].split(None, 3)
-    return FileSystem(device=device, mount=mount, size=int(size), free=int(free))
+    outputs = {}
+    for directory in directories:
+        candidates = (Path(directory), *Path(directory).parents)
+        path = next((path for path in candidates if batching.expect(True, host, files.check_exists, path)), Path("/"))
+        argv = ["df", "-B1", "--output=size,avail,source,target", "--", str(path)]
+        outputs[directory] = batching.later(host, commands.run, argv, seconds=DF_SECONDS)
+    found = {}
+    for directory, output in outputs.items():
+        size, free, device, mount = output().out.splitlines()[1].split(None, 3)
+        found[directory] = FileSystem(device=device, mount=mount, size=int(size), free=int(free))
+    return found
 
 
 def is_running(host: Connection) -> bool:
     """Return whether kubelet is running."""
-    (unit,) = host.call(systemd.show_units, [UNIT])
-    return unit.main_pid != 0
+    return unitfile.show(host, UNIT).main_pid != 0
 
 
 def unfence(host: Connection, manifest: Path, fenced_by: str) -> None:

@@ -163,7 +163,7 @@ class SshConnection(RemoteConnection):
 
     def _connect(self) -> "Channel | Shell":
         """Connect if necessary, and return the channel to the agent, or a shell if the host has no usable Python."""
-        with self._lock:
+        with barrier.ignored(), self._lock:
             if self._shell is not None:
                 logins.retry_dropped(self._ensure_master)
                 return self._shell

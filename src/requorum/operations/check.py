@@ -3,7 +3,7 @@
 import contextlib
 import os
 import time
-from collections.abc import Iterator, Sequence
+from collections.abc import Callable, Iterable, Iterator, Sequence
 from dataclasses import dataclass, replace
 
 from requorum.base import interfaces
@@ -83,8 +83,14 @@ def examine(world: ClusterAccess, answers: Answers) -> tuple[CheckResult, Situat
     survey = replace(survey, stores=replace(survey.stores, timelines=stored.timelines))
     assessment = surveys.assess(survey, answers.choices.seen_revision)
     backups = Task(lambda: interfaces.backups.read_stores(world, assessment.survey), daemon=True)
-    proof, fault, level, differ = compare_members(world, assessment.survey)
-    blockers = Blockers(world, assessment)
+    blockers, survey = Blockers(world, assessment), assessment.survey
+    of_blockers = _start(lambda: _blocker_findings(blockers))
+    of_ups = _start(lambda: interfaces.power.ups_findings(world, assessment))
+    of_timers = _start(lambda: _timer_findings(world, survey))
+    of_memory = _start(lambda: _memory_findings(world, survey))
+    of_v2_keys = _start(lambda: interfaces.backups.v2_key_findings(world, survey))
+    of_certificates = _start(lambda: _kubernetes_certificates(world, survey))
+    proof, fault, level, differ = compare_members(world, survey)
     report = checks.evaluate(
         assessment.survey,
         assessment.verdict,
@@ -93,16 +99,16 @@ def examine(world: ClusterAccess, answers: Answers) -> tuple[CheckResult, Situat
         level,
         world.inventory.accepted,
         [
-            *_blocker_findings(blockers),
-            *interfaces.power.ups_findings(world, assessment),
+            *of_blockers.result(),
+            *of_ups.result(),
             *cron.findings(),
             *_hook_findings(world),
             *_absent_store_findings(stored, backups.result()),
-            *_timer_findings(world, assessment.survey),
+            *of_timers.result(),
             *_trend_findings(world, assessment.survey, proof),
-            *_memory_findings(world, assessment.survey),
-            *interfaces.backups.v2_key_findings(world, assessment.survey),
-            *_kubernetes_certificates(world, assessment.survey),
+            *of_memory.result(),
+            *of_v2_keys.result(),
+            *of_certificates.result(),
         ],
         differ,
         backups.result(),
@@ -111,6 +117,11 @@ def examine(world: ClusterAccess, answers: Answers) -> tuple[CheckResult, Situat
         report = replace(report, ready_at=last.at, ready_state=last.state)
     now = replace(blockers.situation(answers), findings=report.findings)
     return CheckResult(report=report, proof=proof, judged=assessment), now
+
+
+def _start(find: Callable[[], Iterable[Finding]]) -> Task[list[Finding]]:
+    """Start a check in the background. Each asks the hosts, and none depends on another."""
+    return Task(lambda: [*find()], daemon=True)
 
 
 def _stored_backups(access: ClusterAccess, survey: Survey) -> StoreEvidence:

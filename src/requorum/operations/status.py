@@ -18,6 +18,7 @@ from requorum.operations import survey as surveys
 from requorum.operations.hosts import ClusterAccess
 from requorum.operations.support import kept
 from requorum.operations.support.blockers import Blockers, run_age
+from requorum.plans.choices import Choices
 from requorum.reports.runs import IncompleteHost
 from requorum.reports.status import Item, ItemKind, Status
 from requorum.runs.history import run_order
@@ -60,7 +61,7 @@ def status(world: ClusterAccess, *, powered_off: Sequence[str] = (), options: Se
     responds.
     """
     assessment = surveys.assess(surveys.survey_hosts(world, (), powered_off, in_full=False))
-    blockers = Blockers(world, assessment, options, powered_off)
+    blockers = Blockers(world, assessment, options, Choices(powered_off=(*powered_off,)))
     listings = parallel_map(lambda host: _list_host(blockers, host), assessment.survey.hosts)
     blockers.note_neighbours({run for listing in listings for run in listing.pins})
     items = blockers.items()

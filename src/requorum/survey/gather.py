@@ -19,6 +19,7 @@ from requorum.deployments.controlplane import components
 from requorum.deployments.values import Deployment
 from requorum.etcd import datadir, versions
 from requorum.etcd.faults import EtcdFileError
+from requorum.etcd.mvcc import live_db
 from requorum.hosts import batching
 from requorum.hosts.connection import Connection, Connections, LocalConnection
 from requorum.hosts.etcd_programs.binaries import Binaries
@@ -373,7 +374,7 @@ def _read_ahead(connection: Connection, located: locating.Located, *, reads_disk
     certificates = [Path(path) for path in dict.fromkeys((*config.certificates, config.ca, config.cert)) if path]
     calls: list[partial[Any] | batching.OnlyIf] = [
         *(partial(host_files.read_file, path) for path in certificates),
-        *(partial(host_files.read_head, path, client_tls.MAX_BYTES) for path in certificates),
+        *client_tls.readings(config),
         *(partial(host_files.read_size, path) for path in config.private_keys),
     ]
     if located.deployment:
@@ -540,6 +541,11 @@ def _read_dir_and_start_scan(
         if process.running and live is liveness.NOT_RUNNING:  # it has crashed meanwhile, so its db can be read in full
             process = liveness.read_process(connection, config)
         if isinstance(live, LiveEvidence) and isinstance(binaries, Binaries):
+            if reader in (None, connection):
+                disk = _disk_reading(layout, in_full=in_full, live=process.running)
+                batching.read_ahead(
+                    connection, partial(live_db.find_bad_page, layout.db), disk, *_place_readings(layout)
+                )
             bad_page = Endpoint(host=connection, binaries=binaries, config=config).find_bad_page()
             live = dataclasses.replace(live, bad_page=bad_page)
     db, wal, replay = batching.result_of(

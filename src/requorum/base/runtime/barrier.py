@@ -14,13 +14,18 @@ _thread = threading.local()
 
 
 @contextlib.contextmanager
-def holding_back(finish: Callable[[], None]) -> Iterator[None]:
+def holding_back(finish: Callable[[], None] | None) -> Iterator[None]:
     """Within the block, make :func:`settle` call ``finish`` in this thread."""
     outer, _thread.finish = getattr(_thread, "finish", None), finish
     try:
         yield
     finally:
         _thread.finish = outer
+
+
+def ignored() -> contextlib.AbstractContextManager[None]:
+    """Within the block, make :func:`settle` do nothing. This is for opening the channel that the work needs."""
+    return holding_back(None)
 
 
 def settle() -> None:

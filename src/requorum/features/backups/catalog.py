@@ -15,6 +15,7 @@ CLUSTER/timelines/                   see timelines.records
 CLUSTER/wal/                         see archive.layout
 """
 
+import contextlib
 import datetime
 import hashlib
 import re
@@ -28,7 +29,16 @@ import msgspec
 
 from requorum.features.backups.stores import signed
 from requorum.features.backups.stores.base import Altered as Altered
-from requorum.features.backups.stores.base import Archived, Denied, Missing, Store, StoredObject, StoreError, take
+from requorum.features.backups.stores.base import (
+    Archived,
+    Denied,
+    Missing,
+    ReadsAhead,
+    Store,
+    StoredObject,
+    StoreError,
+    take,
+)
 from requorum.hosts import activity
 from requorum.hosts.parallel import parallel_map
 from requorum.reports.backup_manifest import (
@@ -50,6 +60,8 @@ HOLD_PREFIX = "held-by-"
 PIN_FOR_HOLDS = b"An unfinished requorum run needs this backup. The run deletes this file when it ends.\n"
 """The content of a pin that only shows the holds to earlier releases. A listing tells it from others by its size."""
 PARALLEL_READS = 8
+PARALLEL_LOADS = 32
+"""S3 has no request for several objects, so a slow link needs many small requests at once."""
 _ID = r"[0-9]{8}T[0-9]{6}Z-[0-9a-f]{6}"
 _KEY = re.compile(rf"(?!\.\.?/)([\w.-]+)/({_ID})/([^/]+)")
 _SNAPSHOT = re.compile(r"snapshot\.db\.zst(\.age)?")
@@ -230,10 +242,19 @@ def load_all(entries: Sequence[Entry]) -> list[StoredBackup]:
             failures.append(err)
             raise
 
-    backups = parallel_map(load_one, entries, limit=PARALLEL_READS)
+    with contextlib.ExitStack() as fetched:
+        for store in {entry.store for entry in entries}:
+            if isinstance(inner := signed.unchecked(store), ReadsAhead):
+                records = [it for entry in entries if entry.store is store for it in _records_of(entry)]
+                fetched.enter_context(inner.reading_ahead(records))
+        backups = parallel_map(load_one, entries, limit=PARALLEL_LOADS)
     if denials and not any(backup.manifest for backup in backups):
         raise denials[0]
     return backups
+
+
+def _records_of(entry: Entry) -> list[StoredObject]:
+    return [stored for name, stored in entry.objects.items() if name == MANIFEST or is_verification(name)]
 
 
 def _unreadable(entry: Entry, err: StoreError) -> StoredBackup:

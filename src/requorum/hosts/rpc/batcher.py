@@ -55,7 +55,9 @@ class Batcher:
     def _count_block(self, change: int) -> None:
         with self._lock:
             self._blocks += change
-        self.forget()
+            is_outermost = self._blocks == (change > 0)
+        if is_outermost:
+            self.forget()
 
     def forget(self) -> None:
         """Discard every result, including those that are on their way."""

@@ -7,6 +7,7 @@ from collections.abc import Sequence
 from pathlib import Path
 
 from requorum.base.errors import RequorumError, Unreachable
+from requorum.base.runtime import barrier
 from requorum.base.shell import shell_scripts
 from requorum.hosts import activity
 from requorum.hosts.credentials import Credentials
@@ -61,7 +62,7 @@ class HelperConnection(RemoteConnection):
         return self._connect() is not None
 
     def _connect(self) -> Channel:
-        with self._lock:
+        with barrier.ignored(), self._lock:
             if self._channel is not None and self._channel.alive:
                 return self._channel
             channel = self._adopt_agent(self._enter_kept_helper() or self._enter_new_helper())
@@ -139,6 +140,7 @@ class HelperConnection(RemoteConnection):
         channel = self._connect()
         description = self.workload.describe(fresh=fresh)
         if description.elsewhere and not self.workload.stands_in:  # a volume may attach to only one node
+            barrier.settle()  # before the lock, because the held-back calls need it
             with self._lock:
                 super().close()
             channel = self._connect()
@@ -165,6 +167,7 @@ class HelperConnection(RemoteConnection):
 
     def release(self) -> None:
         """Remove the helper until the connection is used again. The helper of a fenced member stays."""
+        barrier.settle()  # before the lock, because the held-back calls need it
         with self._lock:
             super().close()
             self.workload.close()

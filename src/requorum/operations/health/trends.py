@@ -19,6 +19,7 @@ from requorum.deployments import kinds
 from requorum.etcd import output
 from requorum.hosts import machine
 from requorum.hosts.connection import Connection
+from requorum.hosts.parallel import Task
 from requorum.hosts.system import files, net
 from requorum.survey.evidence.model import MemberEvidence
 from requorum.survey.member import checked_revision
@@ -77,12 +78,12 @@ def take_sample(host: Connection, member: MemberEvidence, db_in_use: int) -> His
     if member.known_live is None or member.known_deployment is None:
         return History()
     checked_revision.save(member)
+    deployment = member.known_deployment
+    clocks = Task(lambda: host.call(net.read_clocks) if host.has_python else (0.0, 0.0, 0.0), daemon=True)
+    boot_id = Task(lambda: machine.boot_id(host), daemon=True)
     try:
-        wall, awake, asleep = host.call(net.read_clocks) if host.has_python else (0.0, 0.0, 0.0)
-        boot, server_logs = (
-            machine.boot_id(host),
-            kinds.driver_for(member.known_deployment).read_server_logs(host, member.known_deployment, SERVER_LOG_LINES),
-        )
+        server_logs = kinds.driver_for(deployment).read_server_logs(host, deployment, SERVER_LOG_LINES)
+        (wall, awake, asleep), boot = clocks.result(), boot_id.result()
     except (RequorumError, OSError) as err:
         return History(fault=str(err))
     pids = member.known_process.pids if member.known_process else ()

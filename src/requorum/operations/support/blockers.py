@@ -16,6 +16,7 @@ from requorum.inventory.inventory import other_clusters
 from requorum.operations.hosts import ClusterAccess
 from requorum.operations.support.probes import first_response
 from requorum.plans import names, purposes
+from requorum.plans.choices import Choices
 from requorum.plans.guidance import next_step
 from requorum.plans.guidance.actions import NO_ANSWERS, Answers, Leftover, Situation
 from requorum.plans.replace import is_serving_voter
@@ -33,7 +34,7 @@ class Blockers:
 
     - ``judged``: a current survey of the cluster, with its verdict.
     - ``options``: the command-line options that select these hosts. They are appended to suggested commands.
-    - ``powered_off``: the hosts or members that are known to be powered off.
+    - ``choices``: what the operator has declared, such as the hosts that are powered off.
     """
 
     def __init__(
@@ -41,9 +42,9 @@ class Blockers:
         world: ClusterAccess,
         judged: SurveyAndVerdict,
         options: Sequence[str] = (),
-        powered_off: Sequence[str] = (),
+        choices: Choices = NO_ANSWERS.choices,
     ) -> None:
-        self._powered_off = tuple(powered_off)
+        self._choices = choices
         self.world, self.survey, self.verdict, self.options = world, judged.survey, judged.verdict, options
         self.has_quorum = judged.verdict.has_quorum
         self.places = traces.member_layouts(self.survey)
@@ -272,7 +273,7 @@ class Blockers:
         """The command to run instead of a cleanup, if the cluster has no leader."""
         if self.has_quorum:
             return None
-        command = next_step.before_cleanup(self.situation(NO_ANSWERS.choose(powered_off=self._powered_off)))
+        command = next_step.before_cleanup(self.situation(Answers(choices=self._choices)))
         return self.typed(*command.args) if command else None
 
     def _all_reachable(self) -> bool:

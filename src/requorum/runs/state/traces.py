@@ -6,12 +6,14 @@ This module changes nothing and takes no locks.
 import contextlib
 from collections.abc import Iterator, Sequence
 from dataclasses import dataclass
+from functools import partial
 from pathlib import Path
 from typing import Any
 
 from requorum.base.errors import RequorumError, UsageError
 from requorum.base.shell import shell_scripts
 from requorum.deployments import kubelet, parked_manifests
+from requorum.hosts import batching
 from requorum.hosts.connection import Connection, Connections
 from requorum.hosts.parallel import parallel_map
 from requorum.hosts.system import commands, files, image_pins
@@ -143,11 +145,16 @@ def read_status(
     def state_at(member: tuple[str, DiskLayout]) -> str | None:
         connection, directory = connections[member[0]], Path(member[1].work, run)
         with contextlib.suppress(RequorumError, OSError):
-            if not journal.is_run_name(run) or not connection.call(files.check_exists, directory / "plan.json"):
+            if not journal.is_run_name(run):
+                return None
+            has_plan = partial(files.check_exists, directory / "plan.json")
+            batching.read_ahead(connection, has_plan, partial(files.read_file, directory / "journal.jsonl"))
+            if not batching.result_of(connection, has_plan):
                 return None
         return takeover.state_on(connection, directory)
 
-    responses = parallel_map(state_at, members)
+    with batching.remembering(*(connections[host] for host, _ in members)):
+        responses = parallel_map(state_at, members)
     states = [state for state in responses if state is not None]
     # A member that missed the end of the run reports an earlier state, so use the most advanced state that at least
     # half of them report.
@@ -171,24 +178,33 @@ def run_entries(connection: Connection, layout: DiskLayout, configs: Sequence[st
     Files that belong to no run are listed under the key ``""``.
     """
     paths: dict[Path, str] = {}
-    for config in map(Path, configs):
-        for directory in (
-            (config.parent, parked_manifests.parking_dir(config.parent)) if config.parent.name else (config.parent,)
-        ):
-            for name in connection.call(files.list_dir, directory):
-                original, _, run = name.rpartition(ORIGINAL_SEPARATOR)
-                if original == config.name and journal.is_run_name(run):
-                    paths[directory / name] = run
-    for work in work_dirs(layout):
-        for name in connection.call(files.list_dir, work):
-            if name.endswith(".db"):
-                paths[work / name] = ""
-            elif journal.is_run_name(name) and name != lock.BUSY_FILE:
-                paths |= {work / name / inner: name for inner in connection.call(files.list_dir, work / name)}
+    places = [(config, directory) for config in map(Path, configs) for directory in _places_of_originals(config)]
+    listed = _list_all(connection, [*(directory for _, directory in places), *work_dirs(layout)])
+    for config, directory in places:
+        for name in listed[directory]:
+            original, _, run = name.rpartition(ORIGINAL_SEPARATOR)
+            if original == config.name and journal.is_run_name(run):
+                paths[directory / name] = run
+    in_work = [work / name for work in work_dirs(layout) for name in listed[work]]
+    inside = _list_all(connection, [it for it in in_work if journal.is_run_name(it.name) and it.name != lock.BUSY_FILE])
+    for path in in_work:
+        if path.name.endswith(".db"):
+            paths[path] = ""
+        paths |= {path / inner: path.name for inner in inside.get(path, ())}
     entries: dict[str, list[Entry]] = {}
     for entry in _measure(connection, [*paths]):
         entries.setdefault(paths[entry.path], []).append(entry)
     return entries
+
+
+def _places_of_originals(config: Path) -> tuple[Path, ...]:
+    return (config.parent, parked_manifests.parking_dir(config.parent)) if config.parent.name else (config.parent,)
+
+
+def _list_all(connection: Connection, directories: Sequence[Path]) -> dict[Path, list[str]]:
+    with batching.remembering(connection):
+        batching.read_ahead(connection, *(partial(files.list_dir, directory) for directory in directories))
+        return {directory: connection.call(files.list_dir, directory) for directory in directories}
 
 
 def _measure(connection: Connection, paths: Sequence[Path]) -> Iterator[Entry]:

@@ -16,6 +16,7 @@ from requorum.etcd import output
 from requorum.etcd.faults import EtcdFileError
 from requorum.etcd.mvcc.dbfile import DbFacts
 from requorum.etcd.protowire import bytes_field, int_field
+from requorum.hosts import batching
 from requorum.hosts.connection import Connection, SshConnection
 from requorum.hosts.etcd_programs.binaries import Binaries
 from requorum.hosts.system import commands, files
@@ -95,9 +96,13 @@ def _restore(host: Connection, binaries: Binaries, snapshot: str, scratch: Path,
     """Create a data dir from a saved snapshot, or an empty one if ``snapshot`` is empty."""
     recipe = build.Recipe(db=snapshot, parts=(), revision=0, exact=False, saved_snapshot=bool(snapshot))
     cluster = build.temporary_cluster()
-    try:
-        host.call(build.restore_base, recipe, scratch, cluster, binaries.version)
+
+    def write_files() -> None:
+        batching.later(host, build.restore_base, recipe, scratch, cluster, binaries.version)
         host.call(restore.write_wal, scratch / "data/member/wal", cluster, build.MEMBER_NAME, requests)
+
+    try:
+        batching.pipelined(host, write_files)
     except (EtcdFileError, OSError) as err:
         raise RequorumError(f"the test restore failed: {err}") from err
 

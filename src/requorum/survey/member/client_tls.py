@@ -8,8 +8,9 @@ import contextlib
 import time
 from collections.abc import Iterator, Sequence
 from dataclasses import replace
+from functools import partial
 from pathlib import Path
-from typing import TYPE_CHECKING
+from typing import TYPE_CHECKING, Any
 from urllib.parse import urlsplit
 
 from requorum.deployments import surroundings
@@ -36,6 +37,12 @@ def choose(host: Connection, config: MemberConfig) -> MemberConfig:
             return _with_tls_files(host, replace(config, endpoint=url))
     config = _with_tls_files(host, replace(config, endpoint=listeners[0]))
     return replace(config, uncertified_listener=listeners[0])
+
+
+def readings(config: MemberConfig) -> "list[partial[Any]]":
+    """Return the reads that :func:`choose` usually makes."""
+    paths = filter(None, dict.fromkeys((*config.certificates, config.ca, config.cert)))
+    return [partial(files.read_head, Path(path), MAX_BYTES) for path in paths]
 
 
 def _is_certified(host: Connection, config: MemberConfig, url: str) -> bool:

@@ -2,7 +2,9 @@
 
 import contextlib
 import os
+from collections.abc import Sequence
 from dataclasses import dataclass, field
+from functools import partial
 from pathlib import Path, PurePosixPath
 
 from requorum.base.errors import RequorumError
@@ -13,6 +15,7 @@ from requorum.deployments.values import Deployment
 from requorum.features.backups import host_archive
 from requorum.features.backups.host_archive import MAX_HOST_BYTES, Saved
 from requorum.features.backups.redaction import remove_secrets
+from requorum.hosts import batching
 from requorum.hosts.connection import Connection
 from requorum.hosts.parallel import parallel_map
 from requorum.hosts.system import commands, files, ownership, systemd
@@ -22,6 +25,8 @@ from requorum.reports.backup_manifest import BackupHost
 from requorum.survey.member import locating
 
 KUBELET = "kubelet.service"
+_SMALL_BYTES = 1 << 16
+"""The size up to which files are fetched together. Nearly all settings and keys are smaller."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -38,7 +43,8 @@ def collect(access: ClusterAccess, *, include_secrets: bool = False) -> HostFile
     """Read the files of every host. A host or a file that cannot be read causes only a warning."""
     hosts = [host for host in access.inventory.hosts if include_secrets or "etcd" in host.roles]
     readers = [_Reader(host, access.connections[host.name]) for host in hosts]
-    parallel_map(lambda reader: reader.read_all(include_secrets=include_secrets), readers)
+    with batching.remembering(*(access.connections[host.name] for host in hosts)):
+        parallel_map(lambda reader: reader.read_all(include_secrets=include_secrets), readers)
     if include_secrets and not any(reader.has_api_server for reader in readers):
         access.where.tell("note: no API server was found on the hosts, so the backup may lack the keys of Kubernetes")
     originals = {name: saved for reader in readers for name, saved in reader.originals.items()}
@@ -94,6 +100,7 @@ class _Reader:
             paths += [unit.fragment, *unit.drop_ins]
             if os.path.isabs(unit.program) and self._connection.call(files.read_head, Path(unit.program), 2) == b"#!":
                 paths.append(unit.program)
+        self._read_ahead(paths)
         for path in paths:
             self._read(path, optional=bool(names))  # a unit's env files may be optional
         self.redacted = {name: remove_secrets(saved.raw or b"") for name, saved in self.originals.items()}
@@ -101,6 +108,9 @@ class _Reader:
     def _read_keys(self, config: MemberConfig | None) -> None:
         paths = key_paths.find(self._connection, config)
         self.has_api_server = paths.has_api_server
+        self._read_ahead(
+            [*paths.etcd, *paths.ca_keys, *(paths.root + path for path in (*paths.kubernetes, *paths.extra))]
+        )
         for path in paths.etcd:
             self._read(path)
         for path in paths.kubernetes:
@@ -119,19 +129,25 @@ class _Reader:
         for path in paths.ca_keys:
             self._read(path, optional=True)
         for directory in key_paths.DIRECTORIES if paths.has_api_server or self.host.etcd.supervised else ():
-            for name in self._connection.call(files.list_dir, Path(directory)):
-                if name.endswith(key_paths.SUFFIXES):
-                    self._read(f"{directory}/{name}")
+            names = self._connection.call(files.list_dir, Path(directory))
+            found = [f"{directory}/{name}" for name in names if name.endswith(key_paths.SUFFIXES)]
+            self._read_ahead(found)
+            for path in found:
+                self._read(path)
 
     def _read_owners(self) -> None:
         """Add the files' directories, and record every owner. A path in a container has none on the host."""
         paths = {PurePosixPath("/", name.partition("/")[2]) for name in self.originals}
         directories = {parent for file in paths for parent in file.parents[:-1]}
+        batching.read_ahead(self._connection, *(partial(ownership.read_owner, Path(it)) for it in paths | directories))
         for path in paths | directories:
             name = host_archive.entry_name(self.host.name, str(path))
             with contextlib.suppress(OSError):
                 owner = self._connection.call(ownership.read_owner, Path(path))
                 self.originals[name] = Saved(self.originals[name].raw if path in paths else None, owner)
+
+    def _read_ahead(self, paths: Sequence[str]) -> None:
+        batching.read_ahead(self._connection, *(partial(files.read_head, Path(it), _SMALL_BYTES) for it in paths if it))
 
     def _read(self, path: str, *, root: str = "", optional: bool = False) -> None:
         name = host_archive.entry_name(self.host.name, os.path.normpath(f"/{path.lstrip('/')}"))
@@ -139,7 +155,9 @@ class _Reader:
             return
         room = MAX_HOST_BYTES - sum(len(saved.raw or b"") for saved in self.originals.values())
         try:
-            raw = self._connection.call(files.read_head, Path(root + path), room + 1)
+            raw = self._connection.call(files.read_head, Path(root + path), _SMALL_BYTES)
+            if len(raw) == _SMALL_BYTES:
+                raw = self._connection.call(files.read_head, Path(root + path), room + 1)
         except OSError as err:
             if not (optional and isinstance(err, FileNotFoundError)):
                 self.problems.append(f"cannot read {path}: {err.strerror}")

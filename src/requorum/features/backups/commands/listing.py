@@ -48,6 +48,8 @@ class _Reading:
 
 def list_backups(target: Target) -> BackupList:
     """List a cluster's backups. Raises StoreError if no store can be read."""
+    if target.access:
+        target.access.connections.start_logins(exclude=())  # the members are asked whose backups these are
     listings, stores, warnings = read_stores(target, LATEST)
     history = history_of(listings)
     copies, ordered = history.copies, history.backups

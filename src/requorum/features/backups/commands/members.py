@@ -5,17 +5,20 @@ import json
 from collections import Counter
 from collections.abc import Iterator, Sequence
 from dataclasses import dataclass, replace
+from functools import partial
 from pathlib import Path
 
 from requorum.base.errors import Refused, RequorumError, Unreachable, UsageError
 from requorum.base.messages.reasons import Reason
 from requorum.deployments import kinds
 from requorum.features.backups.commands import hidden_data
+from requorum.hosts import batching
 from requorum.hosts.etcd_programs.binaries import Binaries
 from requorum.hosts.parallel import parallel_map
-from requorum.hosts.system import commands, processes
+from requorum.hosts.system import commands, net, processes
 from requorum.inventory.inventory import Host
 from requorum.operations.hosts import ClusterAccess
+from requorum.survey.member import binaries as member_binaries
 from requorum.survey.member import client_tls, locating, status
 from requorum.survey.member.endpoint import Denied, Endpoint
 
@@ -155,7 +158,8 @@ def _nothing_running(errors: Sequence[RequorumError]) -> RequorumError:
 
 def _reach(access: ClusterAccess, host: Host) -> Member | RequorumError | None:
     try:
-        client = _client(access, host)
+        with batching.remembering(access.connections[host.name]):
+            client = _client(access, host)
         return query(client) if client else None
     except (Denied, Unreachable) as err:
         return err
@@ -172,6 +176,10 @@ def _client(access: ClusterAccess, host: Host) -> Endpoint | None:
         if host.assumed:
             return None
         raise RequorumError(kinds.not_found_message(host.etcd))
+    reads = [*client_tls.readings(located.config), partial(net.probe_port, located.config.endpoint)]
+    if located.deployment:
+        reads.append(member_binaries.search_of(located.deployment))
+    batching.read_ahead(connection, *reads)
     deployment, config = located.deployment, client_tls.choose(connection, located.config)
     hidden_data.require_visible(access, connection, config)
     ports: list[int] = []

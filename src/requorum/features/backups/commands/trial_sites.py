@@ -11,6 +11,7 @@ from requorum.deployments import kinds, kubelet, surroundings
 from requorum.deployments.values import Deployment
 from requorum.features.backups.commands.capture import HOST_DIRECTORIES, HOST_DIRECTORY
 from requorum.features.backups.commands.host_files import KUBELET
+from requorum.hosts import batching
 from requorum.hosts.connection import Connection, LocalConnection
 from requorum.hosts.etcd_programs import binaries
 from requorum.hosts.etcd_programs.binaries import Binaries
@@ -61,7 +62,9 @@ def local_site(access: ClusterAccess | None, etcd_dir: Path | None) -> Site:
 def member_site(access: ClusterAccess, host: Host) -> Site:
     """Return a member's host. Raises RequorumError if it has no etcd binaries."""
     connection = access.connections[host.name]
-    if (member := locating.locate(connection, host)) is None:
+    with batching.remembering(connection):
+        member = locating.locate(connection, host)
+    if member is None:
         raise RequorumError(kinds.not_found_message(host.etcd))
     found, deployment = member.find_binaries(connection), member.deployment
     if isinstance(found, Binaries):
@@ -100,7 +103,7 @@ def choose_directory(site: Site, directories: Sequence[Path], size: int) -> Path
 
 
 def _disk_pressure(host: Connection, directory: Path, size: int) -> str:
-    with contextlib.suppress(RequorumError):  # the host has no systemd or kubelet
+    with batching.remembering(host), contextlib.suppress(RequorumError):  # the host has no systemd or kubelet
         if kubelet.is_running(host):
             return kubelet.disk_pressure(host, {str(directory): size})
     return ""

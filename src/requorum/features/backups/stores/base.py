@@ -4,9 +4,10 @@ import contextlib
 import errno
 import secrets
 import time
-from collections.abc import Callable, Iterable, Iterator
+from collections.abc import Callable, Iterable, Iterator, Sequence
+from contextlib import AbstractContextManager
 from dataclasses import dataclass
-from typing import ClassVar, Protocol, TypeVar
+from typing import ClassVar, Protocol, TypeVar, runtime_checkable
 
 from requorum.base.errors import RequorumError
 from requorum.base.messages.error_codes import ErrorCode
@@ -59,6 +60,14 @@ class StoredObject:
     size: int
     modified: float
     unsigned: bool = False
+
+
+@runtime_checkable
+class ReadsAhead(Protocol):
+    """A store that can fetch many small objects in one request."""
+
+    def reading_ahead(self, objects: Sequence[StoredObject]) -> AbstractContextManager[None]:
+        """Fetch objects for their first read within the block."""
 
 
 class Store(Protocol):

@@ -3,6 +3,7 @@
 Short requests share a few persistent shells. Each large object is streamed in its own ssh session.
 """
 
+import base64
 import contextlib
 import copy
 import errno
@@ -21,6 +22,7 @@ from requorum.features.backups.stores import base
 from requorum.features.backups.stores.base import StoredObject, StoreError
 from requorum.hosts import timeouts
 from requorum.hosts.connection import SshConnection
+from requorum.hosts.parallel import parallel_map
 from requorum.hosts.rpc.codec import ProtocolError
 from requorum.hosts.shell.root_shells import RootShells
 from requorum.hosts.ssh import client, logins
@@ -32,10 +34,14 @@ BLOCK_BYTES = 1 << 18
 _RECEIVE = shell_scripts.load("features/backups/stores/scripts/receive.sh")
 _PUBLISH = shell_scripts.load("features/backups/stores/scripts/publish.sh")
 _READ = shell_scripts.load("features/backups/stores/scripts/read.sh")
+_READ_MANY = shell_scripts.load("features/backups/stores/scripts/read_many.sh")
 _LIST = shell_scripts.load("features/backups/stores/scripts/list.sh")
 _DELETE = shell_scripts.load("features/backups/stores/scripts/delete.sh")
 _DIRECTORIES = shell_scripts.load("features/backups/stores/scripts/directories.sh")
 _SHELLS = 4
+_RECORD_BYTES = 1 << 15
+_RECORDS_AT_ONCE = 200
+"""The limits on one request for small objects. Their names must fit on a command line."""
 _LIST_ATTEMPTS = 10
 _CANNOT_ENTER = 2
 _ROW = re.compile(r"([0-9]{1,19}) (-?[0-9]{1,12}(?:\.[0-9]+)?) \./(.+)")
@@ -69,6 +75,7 @@ class SshStore:
         self._seconds = seconds
         self._shells = RootShells(url, self._start)
         self._slots = threading.Semaphore(_SHELLS)
+        self._fetched: dict[str, bytes] = {}
 
     def put(self, key: str, chunks: Iterable[bytes]) -> None:
         """Write a temporary file, and rename it once the host confirms its size."""
@@ -93,6 +100,9 @@ class SshStore:
     def get(self, key: str) -> Iterator[bytes]:
         """Yield a file's content."""
         path = self._path(key)
+        if content := self._fetched.pop(path, b""):
+            yield content
+            return
         with self._errors("read", key):
             head = self._run(_READ, path, str(BLOCK_BYTES + 1))
             if len(head) <= BLOCK_BYTES:
@@ -109,6 +119,27 @@ class SshStore:
                 self._finish(session, self._seconds)
             finally:
                 session.discard()
+
+    @contextlib.contextmanager
+    def reading_ahead(self, objects: Sequence[StoredObject]) -> Iterator[None]:
+        """Fetch small objects in few requests, for their first :meth:`get` in the block. That call reports any error."""
+        sizes = {self._path(it.key): it.size for it in objects if 0 < it.size < _RECORD_BYTES}
+        paths = [*sizes]
+
+        def fetch(start: int) -> None:
+            batch = paths[start : start + _RECORDS_AT_ONCE]
+            with contextlib.suppress(OSError, ValueError):
+                lines = self._run(_READ_MANY, str(_RECORD_BYTES), *batch).splitlines()
+                contents = dict(zip(batch, map(base64.b64decode, lines), strict=True))
+                self._fetched.update({path: raw for path, raw in contents.items() if len(raw) == sizes[path]})
+
+        try:
+            with self._errors("read", ""):
+                parallel_map(fetch, range(0, len(paths), _RECORDS_AT_ONCE), limit=_SHELLS)
+            yield
+        finally:
+            for path in paths:
+                self._fetched.pop(path, None)
 
     def objects(self, directory: str = "") -> list[StoredObject]:
         """List the regular files, including temporary ones. Symbolic links below ``directory`` are ignored."""
