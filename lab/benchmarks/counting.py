@@ -1,9 +1,9 @@
 """Run requorum, and count its work in terms that do not depend on the machine: ``counting.py FILE ARGUMENT...``.
 
 ``round_trips`` is the number of calls on the longest sequential path. Each thread has a counter, which a call to a host
-raises by one. A new thread starts with its creator's count, and whoever waits for a task takes the higher of the two.
-A new ssh session counts as two calls, because ssh opens the channel before it sends the command. Time spent waiting for
-a lock is not counted, so compare the result with a run under ``--rtt``.
+or to kubectl raises by one. A new thread starts with its creator's count, and whoever waits for a task takes the higher
+of the two. A new ssh session counts as two calls, because ssh opens the channel before it sends the command. Time spent
+waiting for a lock is not counted, so compare the result with a run under ``--rtt``.
 """
 
 import atexit
@@ -25,6 +25,7 @@ from requorum.hosts.remote import RemoteConnection
 from requorum.hosts.rpc.client import Channel
 from requorum.hosts.ssh.client import Session
 from requorum.hosts.system import files
+from requorum.hosts.workloads.kubectl import Kubectl
 
 _paths = threading.local()
 _agent_seconds: list[float] = []
@@ -50,6 +51,12 @@ def _around(owner: type, name: str) -> Callable[[Callable[..., Any]], None]:
 def _call(channel: Channel, original: Callable[..., Any], function: Callable[..., Any], *args: Any) -> Any:
     _count(f"{function.__module__.rpartition('.')[2]}.{function.__name__}")
     return original(channel, function, *args)
+
+
+@_around(Kubectl, "run")
+def _run_kubectl(kubectl: Kubectl, original: Callable[..., str], *args: str, **kwargs: Any) -> str:
+    _count(f"kubectl {' '.join(args[:2])}")
+    return original(kubectl, *args, **kwargs)
 
 
 @_around(Session, "__init__")
@@ -118,6 +125,7 @@ def main() -> None:
         counts = {
             "round_trips": len(_path()),
             "calls": len(_calls),
+            "kubectl_calls": sum(call.startswith("kubectl ") for call in _calls),
             "bytes_sent": sent,
             "bytes_received": received,
             "operator_cpu_seconds": round(time.process_time(), 2),

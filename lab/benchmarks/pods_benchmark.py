@@ -58,7 +58,8 @@ def measure(release: Release, megabytes: int, rounds: int, work: Path) -> dict[s
             _break(release, megabytes)
             times[method].append(_time(release, prepare(release, work)))
             click.echo(f"{method}: {times[method][-1][0]:.1f} s, all members {times[method][-1][1]:.1f} s", err=True)
-    report: dict[str, Any] = {"db_mb": megabytes}
+    counts = json.loads((work / "counts.json").read_text())
+    report: dict[str, Any] = {"db_mb": megabytes, **{name: counts[name] for name in ("round_trips", "kubectl_calls")}}
     for position, suffix in enumerate(("", "_all_members")):
         medians = {method: statistics.median(pair[position] for pair in pairs) for method, pairs in times.items()}
         report |= {f"{method}{suffix}_seconds": round(seconds, 1) for method, seconds in medians.items()}
@@ -145,7 +146,8 @@ def _operate(release: Release, argv: list[str], work: Path) -> str:
 def _with_requorum(release: Release, work: Path) -> Callable[[], object]:
     requorum, selection = [sys.executable, "-m", "requorum"], f"--statefulset={release.namespace}/{NAME}"
     name = json.loads(_operate(release, [*requorum, "survey", selection, "-o", "json"], work))["verdict"]["cluster"]
-    return lambda: _operate(release, [*requorum, "recover", selection, "--yes", "--confirm", name], work)
+    counted = [sys.executable, "-P", str(Path(__file__).with_name("counting.py")), str(work / "counts.json")]
+    return lambda: _operate(release, [*counted, "recover", selection, "--yes", "--confirm", name], work)
 
 
 def _by_hand(release: Release, work: Path) -> Callable[[], object]:

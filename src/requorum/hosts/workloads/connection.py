@@ -137,10 +137,10 @@ class HelperConnection(RemoteConnection):
 
     def describe(self, *, fresh: bool = False) -> Description:
         """Return the member's state. In the helper, its names now lead to where it runs, with no wait for DNS."""
+        barrier.settle()  # this may replace the helper
         channel = self._connect()
         description = self.workload.describe(fresh=fresh)
         if description.elsewhere and not self.workload.stands_in:  # a volume may attach to only one node
-            barrier.settle()  # before the lock, because the held-back calls need it
             with self._lock:
                 super().close()
             channel = self._connect()
