@@ -17,8 +17,8 @@ from requorum.features.rehearsal.gateway import Gateway, b64
 from requorum.hosts.connection import LocalConnection
 from requorum.hosts.etcd_programs import binaries
 from requorum.runs.workbench import build
-from requorum.survey import gather
 from requorum.survey.evidence.model import DbEvidence, LogEvidence, MemberEvidence, ReplayResult, Survey
+from requorum.survey.member.reading import read_dir
 from requorum.survey.readers import data_dir as reading
 from requorum.verdict.decide import decide
 from requorum.verdict.recovery.start_as_is import disk_start_blocker_text
@@ -36,7 +36,7 @@ def raise_index(data_dir: Path, by: int) -> None:
 
 def read_crashed_member(root: Path, name: str) -> MemberEvidence:
     """Read one member of the crashed cluster in full."""
-    return gather.read_dir(LocalConnection(), str(root / name / "data"), name, wal_dir="", in_full=True)
+    return read_dir(LocalConnection(), str(root / name / "data"), name, wal_dir="", in_full=True)
 
 
 def has_drifted(root: Path, name: str) -> bool:
@@ -129,12 +129,12 @@ def test_drift_across_only_conditional_writes_is_detected(etcd_dir: Path, tmp_pa
         cluster.kill_at_once(running)
     finally:
         cluster.kill_processes_under(tmp_path)
-    before = gather.read_dir(LocalConnection(), str(node.data_dir), "m1", wal_dir="", in_full=True)
+    before = read_dir(LocalConnection(), str(node.data_dir), "m1", wal_dir="", in_full=True)
     assert isinstance(before.db, DbEvidence)
     assert isinstance(before.log, LogEvidence)
     assert before.db.revision == revision
     raise_index(node.data_dir, before.log.last_index - before.db.consistent_index)
-    after = gather.read_dir(LocalConnection(), str(node.data_dir), "m1", wal_dir="", in_full=True)
+    after = read_dir(LocalConnection(), str(node.data_dir), "m1", wal_dir="", in_full=True)
     assert isinstance(after.tail, ReplayResult)
     assert after.tail.revision == revision + 80, "the replay must include the writes that the index marks as applied"
     assert "etcd#13766" in disk_start_blocker_text(after)

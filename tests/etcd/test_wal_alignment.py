@@ -18,6 +18,7 @@ from requorum.hosts.etcd_programs import binaries
 from requorum.hosts.system import commands
 from requorum.survey import gather
 from requorum.survey.evidence.model import DbEvidence, MemberEvidence, ReplayResult, Survey, WalAlignment
+from requorum.survey.member import reading
 from requorum.verdict import model
 from requorum.verdict.decide import decide
 
@@ -27,7 +28,7 @@ BITS = (*range(24), 31, 32, 40, 47, 55, 63)
 
 def read_crashed_member(root: Path, name: str) -> MemberEvidence:
     """Read one member of the crashed cluster in full."""
-    return gather.read_dir(LocalConnection(), str(root / name / "data"), name, wal_dir="", in_full=True)
+    return reading.read_dir(LocalConnection(), str(root / name / "data"), name, wal_dir="", in_full=True)
 
 
 def db_of(evidence: MemberEvidence) -> DbEvidence:

@@ -17,10 +17,10 @@ from requorum.features.rehearsal import cluster, damage
 from requorum.features.rehearsal.cluster import Member
 from requorum.features.rehearsal.gateway import Gateway, RequestFailed, b64
 from requorum.hosts.connection import LocalConnection
-from requorum.survey import gather
 from requorum.survey.compare import dbs
 from requorum.survey.compare.combine import combine
 from requorum.survey.evidence.model import DbEvidence, LogEvidence, MemberEvidence, Survey, WalAlignment
+from requorum.survey.member import reading
 from requorum.survey.readers import leftovers
 from requorum.verdict.decide import decide
 from requorum.verdict.model import Verdict
@@ -64,7 +64,7 @@ def write(gateway: Gateway, *keys: str) -> None:
 
 def read_and_check(member: Member) -> MemberEvidence:
     """Read a member in full, and check its db against its WAL."""
-    evidence = gather.read_dir(LocalConnection(), str(member.data_dir), member.name, wal_dir="", in_full=True)
+    evidence = reading.read_dir(LocalConnection(), str(member.data_dir), member.name, wal_dir="", in_full=True)
     (checked,) = dbs.with_provenance([evidence], (), lambda _: LocalConnection())
     return checked
 
@@ -250,7 +250,7 @@ def test_slow_initial_member_is_distinguished_from_a_rejoined_one(
         entries=first if bootstrapped else [],
         state=messages.HardState(2, 0, 1 if bootstrapped else 0),
     )
-    log = gather.read_dir(LocalConnection(), str(tmp_path), "m1", wal_dir="", in_full=True).log
+    log = reading.read_dir(LocalConnection(), str(tmp_path), "m1", wal_dir="", in_full=True).log
     assert isinstance(log, LogEvidence), log
     assert log.born_term == first_term
 
@@ -292,19 +292,19 @@ def test_wal_repaired_by_etcd_is_still_treated_as_truncated(disks: Path) -> None
     """The WAL now ends cleanly, but the truncation may have removed more than the partial record."""
     data_dir = disks / "m1/data"
     damage.last_wal_cut_in_a_record(data_dir, Random(1))
-    before = gather.read_dir(LocalConnection(), str(data_dir), "m1", wal_dir="", in_full=True).log
+    before = reading.read_dir(LocalConnection(), str(data_dir), "m1", wal_dir="", in_full=True).log
     segment = max((data_dir / "member/wal").glob("*.wal"))
     end = max(
         record.end for record in waldir.records_of(str(segment.parent)) if record.path == str(segment) and record.sound
     )
     shutil.copy(segment, segment.with_name(f"{segment.name}.broken"))
     os.truncate(segment, end)
-    after = gather.read_dir(LocalConnection(), str(data_dir), "m1", wal_dir="", in_full=True).log
+    after = reading.read_dir(LocalConnection(), str(data_dir), "m1", wal_dir="", in_full=True).log
     assert isinstance(before, LogEvidence)
     assert isinstance(after, LogEvidence)
     assert (before.end_is_read, after.end_is_read, after.refusals) == (False, False, ())
     assert after.last_index == before.last_index
     segment.with_name(f"{segment.name}.broken").unlink()
-    cleared = gather.read_dir(LocalConnection(), str(data_dir), "m1", wal_dir="", in_full=True).log
+    cleared = reading.read_dir(LocalConnection(), str(data_dir), "m1", wal_dir="", in_full=True).log
     assert isinstance(cleared, LogEvidence)
     assert (cleared.end, cleared.end_is_read, cleared.refusals) == ("short", False, ())

@@ -13,9 +13,9 @@ from requorum.etcd.wal import waldir
 from requorum.hosts.connection import Connection, LocalConnection
 from requorum.hosts.shell.connection import Shell
 from requorum.hosts.system import files
-from requorum.survey import gather
 from requorum.survey.compare import merge, wals
 from requorum.survey.evidence.model import LogEvidence, MemberEvidence, WalSlice
+from requorum.survey.member import reading
 from tests.helpers.wal_rewrite import rewrite_wal
 from tests.hosts.test_hosts import open_local_session
 
@@ -28,7 +28,8 @@ def read_members(disks: Path, shell_only: tuple[str, ...]) -> tuple[list[MemberE
         name: Shell(name, open_local_session) if name in shell_only else LocalConnection() for name in NAMES
     }
     evidence = [
-        gather.read_dir(connections[name], str(disks / name / "data"), name, wal_dir="", in_full=True) for name in NAMES
+        reading.read_dir(connections[name], str(disks / name / "data"), name, wal_dir="", in_full=True)
+        for name in NAMES
     ]
     return evidence, connections
 
@@ -89,7 +90,7 @@ def test_db_modified_during_the_fetch_is_rejected(disks, tmp_path, replaced):
     tail.write_text(f'#!/bin/sh\n{shutil.which("tail")} "$@"\n[ ! -e {later} ] || mv {later} {db}\n')
     tail.chmod(0o755)
     host = Shell("m1", lambda script, args: open_local_session(f"PATH={tail.parent}:$PATH; {script}", args))
-    evidence = gather.read_dir(host, str(disks / "m1/data"), "m1", wal_dir="", in_full=False)
+    evidence = reading.read_dir(host, str(disks / "m1/data"), "m1", wal_dir="", in_full=False)
     assert not later.exists()
     assert isinstance(evidence.log, LogEvidence)
     assert (evidence.db.code == "changed") if replaced else evidence.db.sound

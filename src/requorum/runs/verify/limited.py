@@ -8,9 +8,8 @@ from requorum.base.runtime.polling import attempts
 from requorum.hosts.parallel import parallel_map
 from requorum.runs.verify import prove, same_cluster
 from requorum.runs.verify.prove import EndpointStatus, Proof
-from requorum.survey import gather
 from requorum.survey.evidence.model import DbEvidence, LiveEvidence, Unknown
-from requorum.survey.member import health
+from requorum.survey.member import health, reading
 from requorum.survey.member.endpoint import Denied, Endpoint
 
 _State = tuple[LiveEvidence, DbEvidence | None]
@@ -70,7 +69,7 @@ def _wait_for_revision(members: Sequence[Endpoint], min_revision: int) -> list[_
 
 def _read_state(member: Endpoint) -> _State:
     config = member.config
-    evidence = gather.read_dir(
+    evidence = reading.read_dir(
         member.host,
         config.data_dir,
         member.host.name,

@@ -158,7 +158,7 @@ def _identify(target: Target, cluster_of: str) -> ClusterIdentity | None:
 
 def _read_identity(access: ClusterAccess) -> tuple[set[int], set[str]]:
     """Return the cluster IDs and peer URLs on the hosts. etcd need not be running. Raises Refused if data is hidden."""
-    from requorum.survey.gather import survey_member  # slow to import
+    from requorum.survey.member.reading import survey_member  # slow to import
     from requorum.verdict.checks.hidden_data import CHECK, hiding_mount, missing_mounts
 
     members = parallel_map(

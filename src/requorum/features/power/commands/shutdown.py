@@ -33,9 +33,9 @@ from requorum.runs.engine import hints, runbook
 from requorum.runs.hooks.journal import remember_inventory
 from requorum.runs.state import lock, takeover, traces
 from requorum.runs.state.journal import Journal
-from requorum.survey import gather
 from requorum.survey.evidence.model import SHUTDOWN, Survey
 from requorum.survey.evidence.shutdown_record import ShutdownRecord
+from requorum.survey.member.reading import survey_member
 from requorum.verdict.checks import refusals
 from requorum.verdict.cluster import shutdown_record
 
@@ -210,7 +210,7 @@ def _survey_within(access: ClusterAccess, choices: Choices, time_limit: float) -
         return call_with_timeout(survey_responsive, seconds)
     unresponsive |= machines.unresponsive_hosts(
         [host for host in targets if host.name not in unresponsive],
-        lambda host: gather.survey_member(host, access.connections[host.name], access.programs, in_full=False),
+        lambda host: survey_member(host, access.connections[host.name], access.programs, in_full=False),
         seconds,
     )
     try:

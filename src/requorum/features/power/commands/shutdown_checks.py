@@ -19,9 +19,9 @@ from requorum.operations.hosts import ClusterAccess, HostSelection
 from requorum.plans.model import PowerSettings
 from requorum.runs.kubernetes import objects
 from requorum.runs.verify.kubernetes import kubectl_for
-from requorum.survey import gather
 from requorum.survey.evidence.member_state import is_manageable
 from requorum.survey.evidence.model import Survey
+from requorum.survey.member.reading import survey_member
 from requorum.survey.member.tls import kubernetes_certificates
 from requorum.verdict.checks.certificates import default_expiry_cutoff, expiry_warnings
 from requorum.verdict.cluster import wal_checks
@@ -58,9 +58,7 @@ def other_clusters(world: ClusterAccess, survey: Survey, seconds: float) -> dict
         connection = world.connections[host.name]
         try:
             return wal_checks.is_running(
-                call_with_timeout(
-                    lambda: gather.survey_member(host, connection, world.programs, in_full=False), seconds
-                )
+                call_with_timeout(lambda: survey_member(host, connection, world.programs, in_full=False), seconds)
             )
         except (RequorumError, OSError):
             return True
