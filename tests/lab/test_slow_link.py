@@ -6,24 +6,36 @@ from pathlib import Path
 import pytest
 
 from lab.benchmarks.bench import COUNTING
+from lab.datasets import filler
 
 from .world import break_all_members
 
 pytestmark = [pytest.mark.etcd, pytest.mark.timeout(1200)]
-MAX_ROUND_TRIPS = 70
-"""The count varies by a few with the damage that the power cut leaves."""
 POLLS = ("systemd.show_units", "waiting.wait_for_data")
 """These are repeated on a busy machine, while a program starts. So a row of them counts once."""
 
 
-def test_round_trips_of_a_rebuild(world):
-    break_all_members(world)
+def damage_as_the_benchmark_does(world):
+    world.write_until_cut()
+    for host in world.hosts:
+        filler.flip_wal_bit(host.root / "var/lib/etcd")
+    world.lab.boot()
+
+
+@pytest.mark.parametrize(
+    ("damage", "most"),
+    [(damage_as_the_benchmark_does, 70), pytest.param(break_all_members, 86, marks=pytest.mark.slow)],
+    ids=["one WAL", "merged WALs"],
+)
+def test_round_trips_of_a_rebuild(world, damage, most):
+    """The count varies by a few with what the power cut leaves. Each survey also compares the WALs that it merges."""
+    damage(world)
     counts = world.folder / "counts.json"
     child = world.start("recover", *world.yes, "-o", "json", through=("-P", COUNTING, counts))
     world.assert_recovered(world.end(child).answer)
     path = json.loads(counts.read_text())["longest_path"]
     counted = [call for call, before in zip(path, ["", *path], strict=False) if call != before or call not in POLLS]
-    assert 40 < len(counted) <= MAX_ROUND_TRIPS, counted
+    assert 40 < len(counted) <= most, counted
 
 
 @pytest.mark.parametrize(("command", "most"), [("survey", 16), ("check", 19), ("status", 17)])

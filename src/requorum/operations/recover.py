@@ -111,7 +111,9 @@ def recover_as_chosen(
     """Run :func:`recover` with the choices as one value. ``earlier`` replaces the survey before the fence."""
     operator.gate_presence()
     planned = plans.plan_as_chosen(world, choices, earlier)
-    (report,) = after_recovery.run_and_report_all([start_run(planned, world, operator)], world.where, operator, [world])
+    (report,) = after_recovery.run_and_report_all(
+        [start_run(planned, world, operator, is_described=bool(earlier))], world.where, operator, [world]
+    )
     if choices.snapshots and planned.plan.source and report.source != planned.plan.source.id:  # changed after fencing
         used = journals.load(report.run).plan.source
         for note in unused_snapshots.notes(choices.snapshots, planned.survey, planned.verdict, used):
@@ -119,15 +121,22 @@ def recover_as_chosen(
     return report
 
 
-def start_run(planned: PlanReport, world: ClusterAccess, operator: Operator, *, take_over: bool = False) -> Recovery:
+def start_run(
+    planned: PlanReport,
+    world: ClusterAccess,
+    operator: Operator,
+    *,
+    take_over: bool = False,
+    is_described: bool = False,
+) -> Recovery:
     """Show a new plan, ask for confirmation, and execute it. Hooks are not run.
 
-    Set ``take_over`` only if the holder of an existing lock is known to be dead. Raises Refused, Locked or
-    StoppedMidway.
+    Set ``take_over`` only if the holder of an existing lock is known to be dead. ``is_described`` says that the
+    operator has just been told what the source holds. Raises Refused, Locked or StoppedMidway.
     """
     if not take_over:
         _require_no_unfinished_run(planned, world)
-    operator.show(planned if operator.yes else plans.with_kept(world, planned))
+    operator.show(planned if operator.yes or is_described else plans.with_kept(world, planned))
     for note in planned.notes:
         world.where.tell(note)
     if operator.yes and not planned.plan.restore:  # no prompt will say this

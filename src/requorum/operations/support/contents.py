@@ -1,7 +1,6 @@
 """Count what a recovery keeps. The db is read where it is, and nothing is changed."""
 
 import contextlib
-import weakref
 from dataclasses import replace
 
 from requorum.base.serialization.times import format_time
@@ -23,7 +22,6 @@ from requorum.verdict.recovery.candidates import as_started
 
 MAX_ENTRIES = 100_000
 """The maximum number of WAL entries to simulate. A WAL archive can have millions, and the cluster is down meanwhile."""
-_COUNTED: "weakref.WeakKeyDictionary[DataFiles, dict[tuple[str, str, int], Kept | None]]" = weakref.WeakKeyDictionary()
 
 
 def count_kept(access: ClusterAccess, judged: SurveyAndVerdict, source: Source | None) -> Kept | None:
@@ -33,7 +31,7 @@ def count_kept(access: ClusterAccess, judged: SurveyAndVerdict, source: Source |
     """
     with contextlib.suppress(Exception):  # a description must never stop a recovery
         source = source or _started_data(judged)
-        kept = _count_once(source, judged.survey, files_of(access.connections)) if source else None
+        kept = _count(source, judged.survey, files_of(access.connections)) if source else None
         if source and kept:
             return replace(_dated_by_stores(kept, source, judged.survey), surveyed_at=judged.survey.at)
     return None
@@ -47,15 +45,6 @@ def _started_data(judged: SurveyAndVerdict) -> Source | None:
     started = [member for member in judged.survey.members if member.name in start.first]
     member = max(started, key=lambda member: member.known_log.last if member.known_log else (0, 0))
     return as_started(member, judged.verdict.source.loss)
-
-
-def _count_once(source: Source, survey: Survey, files: DataFiles) -> Kept | None:
-    """The guide and its recovery describe the same source from the same survey."""
-    counted = _COUNTED.setdefault(files, {})
-    key = survey.at, source.id, source.to_index
-    if key not in counted:
-        counted[key] = _count(source, survey, files)
-    return counted[key]
 
 
 def _count(source: Source, survey: Survey, files: DataFiles) -> Kept | None:

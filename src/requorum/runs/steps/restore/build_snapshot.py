@@ -3,7 +3,6 @@
 import os
 from collections.abc import Iterator
 from dataclasses import dataclass, replace
-from functools import partial
 from pathlib import Path
 
 from requorum.base.errors import Refused, RequorumError
@@ -14,7 +13,6 @@ from requorum.etcd import datadir
 from requorum.etcd.messages import Entry
 from requorum.etcd.wal import waldir
 from requorum.hosts import batching, transfer
-from requorum.hosts.connection import Connection
 from requorum.hosts.location import Location
 from requorum.hosts.parallel import in_background
 from requorum.hosts.system import files
@@ -136,15 +134,11 @@ def do(context: Context, member: PlanMember) -> BuiltSource:
             try:
                 snapshot = _build_to_revision(context, member, recipe)
             finally:
-                batching.pipelined(host, partial(_remove_all, host, copied_db, work / SLICES_DIRECTORY))
+                if on_other_host:
+                    host.call(files.remove_created, copied_db)
     require_same_snapshot(context)
     context.read_ahead[:] = filter(None, [reading.result()])
     return BuiltSource(path=snapshot.path, revision=snapshot.revision, size=snapshot.size)
-
-
-def _remove_all(host: Connection, *paths: Path) -> None:
-    for path in paths:
-        host.call(files.remove_created, path)
 
 
 def _require_final(context: Context, member: PlanMember) -> None:
@@ -224,9 +218,14 @@ def _build(context: Context, member: PlanMember, recipe: Recipe, *, replay: bool
         return stages.build_in_stages(
             host, recipe, _batches(context), count, work / "source.db", binaries, in_full=False
         )
-    if replay and (context.source.pieces or context.source.member != member.name):
+    host, paths = context.host(member), (work / "source.db", work / "bench")
+    if not (replay and (context.source.pieces or context.source.member != member.name)):
+        return host.call(build.build, recipe, *paths, binaries, in_full=False)
+    try:
         recipe = replace(recipe, parts=_collect_slices(context, member))
-    return context.host(member).call(build.build, recipe, work / "source.db", work / "bench", binaries, in_full=False)
+        return host.call(build.build, recipe, *paths, binaries, in_full=False)
+    finally:
+        host.call(files.remove_created, work / SLICES_DIRECTORY)
 
 
 def reference_dbs(context: Context) -> list[audit.Db]:
