@@ -10,6 +10,7 @@ from cryptography.hazmat.primitives import hashes, serialization
 from cryptography.hazmat.primitives.asymmetric import ec
 
 from requorum.hosts.connection import Connection
+from requorum.hosts.parallel import parallel_map
 from requorum.hosts.system import files, helper
 from requorum.hosts.system.peer_transfer import PeerTls
 
@@ -30,6 +31,5 @@ def share(helpers: Sequence[Connection], address: str) -> PeerTls:
     )
     pem = serialization.Encoding.PEM
     raw = key.private_bytes(pem, serialization.PrivateFormat.PKCS8, serialization.NoEncryption())
-    for host in helpers:
-        host.call(files.write_durably, Path(_FILE), raw + certificate.public_bytes(pem))
+    parallel_map(lambda host: host.call(files.write_durably, Path(_FILE), raw + certificate.public_bytes(pem)), helpers)
     return PeerTls(ca=_FILE, cert=_FILE, key=_FILE)

@@ -16,6 +16,7 @@ from requorum.base.messages.suggestion import suggest
 from requorum.base.shell.shellwords import quote
 from requorum.base.user_input.output_files import exists_error, require_new_file
 from requorum.deployments import kinds
+from requorum.hosts.parallel import parallel_map
 from requorum.hosts.system import files
 from requorum.operations import recovery_stores
 from requorum.operations import survey as surveys
@@ -264,7 +265,7 @@ def complete(world: ClusterAccess, judged: SurveyAndVerdict, plan: Plan) -> Plan
         plan = outlines.with_phases(plan, outlines.REBUILD)
         notes += (f"note: the data is staged only after etcd has stopped, because {why}",)
     changed = [member for member in plan.members if member.role != "keep"]
-    refusals = (kinds.takeover_refusal(world.connections[member.host], member.deployment) for member in changed)
+    refusals = parallel_map(lambda it: kinds.takeover_refusal(world.connections[it.host], it.deployment), changed)
     notes += tuple(dict.fromkeys(f"note: the run will be refused: {it.with_advice.text}" for it in refusals if it))
     return PlanReport(survey=judged.survey, verdict=judged.verdict, plan=runbook.with_commands(plan), notes=notes)
 

@@ -55,7 +55,7 @@ class PodWorkload:
         self._kubectl = self._set.kubectl
         self._helper = ""
         self._helper_address = self._helper_node = ""
-        self._is_recovery_pod = self._is_left_out = self._is_outdated = self._binds_claims = False
+        self._is_recovery_pod = self._is_left_out = self._is_outdated = self._binds_claims = self._is_held = False
         self._missing: dict[str, bool] = {}
         self._bad_image = ""
         self._as_member: list[str] = []
@@ -68,6 +68,7 @@ class PodWorkload:
             found, others = self._set.read(f"pod/{self._name}")
             pod = others.get("Pod")
             self._is_left_out = pod is not None and statefulset.is_left_out(pod)
+            self._is_held = pod is not None and statefulset.is_held(pod)
             own = None if pod is None or pod_specs.is_placeholder(pod) else pod
             as_of = self._set.as_of(found, self._name, own)
             self._is_outdated = as_of is not found
@@ -291,22 +292,22 @@ class PodWorkload:
         return Hint("make that image available, or go back to the previous one with ", undo)
 
     def take_over(self) -> None:
-        found, pod = self._read(fresh=False)
+        found, pod = self._read(fresh=True)
         member = self._set.member(found, self._name)
-        self._set.take_over(member if self._is_recovery_pod else self._set.as_admitted(member, pod), self._overlay)
-        self._state = None
+        if not self._is_held:
+            self._set.take_over(member if self._is_recovery_pod else self._set.as_admitted(member, pod), self._overlay)
+            self._state = None
         if not self._is_recovery_pod:
-            self._relabel(recovery=True)
+            self._relabel(member, recovery=True)
 
     def hand_back(self, *, start: bool, replicas: int) -> None:
         if self._is_recovery_pod:
-            self._relabel(recovery=False)
+            self._relabel(self._set.member(self._read(fresh=False)[0], self._name), recovery=False)
         self._set.hand_back(self._name, start=start, replicas=replicas, overlay=self._overlay)
         self._state = None
 
-    def _relabel(self, *, recovery: bool) -> None:
+    def _relabel(self, member: Member, *, recovery: bool) -> None:
         """Give the helper the member's labels, and with them its DNS name, or take them away."""
-        member = self._set.member(self._read(fresh=False)[0], self._name)
         labels = {
             key: value if recovery else member.labels.get(key)
             for key, value in member.pod["metadata"]["labels"].items()

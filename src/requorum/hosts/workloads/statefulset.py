@@ -232,10 +232,6 @@ class StatefulSet:
     def take_over(self, member: Member, overlay: str) -> None:
         """Replace a member's pod with a placeholder."""
         name, failure = member.pod["metadata"]["name"], "its node may be down"
-        pod = next(iter(self.kubectl.get(f"pod/{name}")), None)
-        is_ours = pod and pod["metadata"].get("labels", {}).get(ROLE) == "placeholder"
-        if pod and is_ours and "deletionTimestamp" not in pod["metadata"]:
-            return
         with self._gated():
             for _ in attempts(STOP_SECONDS, 0.2):
                 pod = next(iter(self.kubectl.get(f"pod/{name}")), None)
@@ -417,6 +413,11 @@ def _own_revision(statefulset: Object, name: str, pod: Object | None) -> str:
     else:
         revision = _recorded_revisions(statefulset).get(name, "")
     return "" if revision == status.get("updateRevision", revision) else str(revision)
+
+
+def is_held(pod: Object) -> bool:
+    """Return whether a member's pod is a placeholder of requorum's own, so that a takeover has nothing left to do."""
+    return pod["metadata"].get("labels", {}).get(ROLE) == "placeholder" and "deletionTimestamp" not in pod["metadata"]
 
 
 def is_left_out(pod: Object) -> bool:

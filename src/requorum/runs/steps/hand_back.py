@@ -72,8 +72,8 @@ def do(context: Context, member: PlanMember) -> HandedBack:
     if driver.find(host, deployment.named).needs_peers:
         planning.require_every_peer(member, serving)
         _wait_for_dns(context, member, [other for other in serving if other != member])
-    for other in serving:  # a start script acts on what its peers answer
-        prove.wait_healthy(context.client_of(other), context.down_reason)
+    # A start script acts on what its peers answer.
+    prove.wait_all_healthy([*map(context.client_of, serving)], context.down_reason)
     member_id = host.call(waldir.read_member_id, member.place.wal_dir)
     settings = driver.hand_back(host, deployment, run, member_id)
     _wait_until_serving(context, member)
