@@ -46,6 +46,7 @@ def test_failed_hosts_are_named_once() -> None:
     assert hints.hosts_at_fault(PLAN, [(step, off) for step in steps]) == [THREE]
     assert hints.hosts_at_fault(PLAN, [(steps[0], OSError(errno.ENOSPC, "full")), (steps[1], Refused("no"))]) == [ONE]
     assert hints.hint_before_changes(PLAN, [THREE]) == (
+        f"once {THREE} is back, rerun this command; "
         f"if you are sure that {THREE} is powered off, run `requorum recover --powered-off {THREE}` "
         "to continue with the other hosts"
     )

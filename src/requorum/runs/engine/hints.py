@@ -166,6 +166,7 @@ def hint_before_changes(plan: Plan, unavailable: Collection[str]) -> str | Hint:
     if skip_host.skip_blocker(plan, unavailable, moved=False, established=False):
         return ""
     return Hint(
+        f"once {', '.join(unavailable)} {verb} back, rerun this command; ",
         f"if you are sure that {', '.join(unavailable)} {verb} powered off, run ",
         plan.fresh_start.with_options(*flags).when("if the hosts are powered off"),
         " to continue with the other hosts",
