@@ -3,7 +3,7 @@
 ``round_trips`` is the number of calls on the longest sequential path. Each thread has a counter, which a call to a host
 or to kubectl raises by one. A new thread starts with its creator's count, and whoever waits for a task takes the higher
 of the two. A new ssh session counts as two calls, because ssh opens the channel before it sends the command. Time spent
-waiting for a lock is not counted, so compare the result with a run under ``--rtt``.
+waiting for a lock is not counted, and without a delay one thread may serve two hosts in turn. So count under ``--rtt``.
 """
 
 import atexit

@@ -5,7 +5,7 @@ from pathlib import Path
 
 import pytest
 
-from lab.benchmarks.bench import COUNTING
+from lab.benchmarks.bench import COUNTING, Link
 from lab.datasets import filler
 
 from .world import break_all_members
@@ -13,10 +13,15 @@ from .world import break_all_members
 pytestmark = [pytest.mark.etcd, pytest.mark.timeout(1200)]
 POLLS = ("systemd.show_units", "waiting.wait_for_data")
 """These are repeated on a busy machine, while a program starts. So a row of them counts once."""
+DELAYED = Link(rtt_ms=40)
+"""Without a delay, one thread may finish with a host and take the next, and those calls would count as sequential."""
 
 
-def damage_as_the_benchmark_does(world):
-    world.write_until_cut()
+def damage_every_wal(world):
+    """The writers stop before the cut. Under load, the members would end at different entries on each run."""
+    with world.writing():
+        pass
+    world.lab.cut()
     for host in world.hosts:
         filler.flip_wal_bit(host.root / "var/lib/etcd")
     world.lab.boot()
@@ -24,15 +29,17 @@ def damage_as_the_benchmark_does(world):
 
 @pytest.mark.parametrize(
     ("damage", "most"),
-    [(damage_as_the_benchmark_does, 70), pytest.param(break_all_members, 86, marks=pytest.mark.slow)],
+    [(damage_every_wal, 70), pytest.param(break_all_members, 86, marks=pytest.mark.slow)],
     ids=["one WAL", "merged WALs"],
 )
 def test_round_trips_of_a_rebuild(world, damage, most):
-    """The count varies by a few with what the power cut leaves. Each survey also compares the WALs that it merges."""
+    """Members that end at different entries need more calls, because each survey compares them."""
     damage(world)
     counts = world.folder / "counts.json"
-    child = world.start("recover", *world.yes, "-o", "json", through=("-P", COUNTING, counts))
-    world.assert_recovered(world.end(child).answer)
+    yes = world.yes
+    with DELAYED.applied_to(world.lab):
+        ended = world.end(world.start("recover", *yes, "-o", "json", through=("-P", COUNTING, counts)))
+    world.assert_recovered(ended.answer)
     path = json.loads(counts.read_text())["longest_path"]
     counted = [call for call, before in zip(path, ["", *path], strict=False) if call != before or call not in POLLS]
     assert 40 < len(counted) <= most, counted
@@ -41,7 +48,8 @@ def test_round_trips_of_a_rebuild(world, damage, most):
 @pytest.mark.parametrize(("command", "most"), [("survey", 16), ("check", 19), ("status", 17)])
 def test_round_trips_of_a_look_at_a_serving_cluster(world, command, most):
     counts = world.folder / "counts.json"
-    world.end(world.start(command, "-o", "json", through=("-P", COUNTING, counts)), codes=(0, 3))
+    with DELAYED.applied_to(world.lab):
+        world.end(world.start(command, "-o", "json", through=("-P", COUNTING, counts)), codes=(0, 3))
     assert 5 < json.loads(counts.read_text())["round_trips"] <= most
 
 
@@ -51,12 +59,13 @@ def test_the_link_is_cut_in_each_request_with_several_actions(world):
     before, cuts, yes = world.fingerprints(), world.folder / "cuts", world.yes
     cuts.touch()
     through, words = ("-P", Path(__file__).with_name("cutting.py"), cuts), ["recover"]
-    for _ in range(30):
+    for _ in range(40):
         child = world.start(*words, *yes, "-o", "json", through=through)
-        ended = world.end(child, codes=(0, 7))
-        if child.process.returncode == 0:
+        ended = world.end(child, codes=(0, 4, 5, 7))
+        if ended.code == 0:
             break
-        words = ["resume", world.run_name()]
+        if ended.code == 7:  # otherwise no run has begun, and the same command is repeated
+            words = ["resume", world.run_name()]
     report = ended.answer
     world.assert_recovered(report)
     assert {name: world.set_aside_data(report["run"], name) for name in before} == before
