@@ -253,6 +253,8 @@ def _find_held_locks(context: Context, steps: Sequence[Step]) -> set[str]:
 
     def is_held(member: PlanMember) -> bool:
         try:
+            if not batching.has_agent(context.host(member)):
+                return False
             lock.check(context.host(member), member, context.plan.run)
         except (RequorumError, OSError):
             return False  # the member's step checks again, and reports it
@@ -261,7 +263,6 @@ def _find_held_locks(context: Context, steps: Sequence[Step]) -> set[str]:
     if not registry.type_of(steps[0]).moves_data:
         return set()
     members = [context.plan.member(step.member) for step in steps if step.member]
-    members = [member for member in members if batching.has_agent(context.host(member))]
     return {member.name for member, held in zip(members, parallel_map(is_held, members), strict=True) if held}
 
 
