@@ -15,6 +15,7 @@ from urllib.parse import urlsplit
 
 from requorum.deployments import surroundings
 from requorum.deployments.config import ClientTls, MemberConfig
+from requorum.hosts.batching import OnlyIf
 from requorum.hosts.connection import Connection
 from requorum.hosts.system import files, net
 
@@ -39,10 +40,16 @@ def choose(host: Connection, config: MemberConfig) -> MemberConfig:
     return replace(config, uncertified_listener=listeners[0])
 
 
-def readings(config: MemberConfig) -> "list[partial[Any]]":
-    """Return the reads that :func:`choose` usually makes."""
+def readings(config: MemberConfig) -> "list[partial[Any] | OnlyIf]":
+    """Return the reads that :func:`choose` usually makes. Later ones follow only if the endpoint's name resolves.
+
+    That lookup has a short time limit, whereas a connection to the endpoint would wait for every name server.
+    """
     paths = filter(None, dict.fromkeys((*config.certificates, config.ca, config.cert)))
-    return [partial(files.read_head, Path(path), MAX_BYTES) for path in paths]
+    reads: list[partial[Any] | OnlyIf] = [partial(files.read_head, Path(path), MAX_BYTES) for path in paths]
+    if names := net.host_names([config.endpoint]):
+        reads.append(OnlyIf(partial(net.find_unresolvable, list(names)), ()))
+    return reads
 
 
 def _is_certified(host: Connection, config: MemberConfig, url: str) -> bool:
