@@ -4,6 +4,7 @@ import contextlib
 import json
 import os
 import random
+import signal
 import subprocess
 import sys
 from functools import partial
@@ -13,6 +14,7 @@ import pytest
 
 from requorum.base.runtime import barrier
 from requorum.base.runtime.polling import wait_until
+from requorum.deployments.process.values import ProcessSpec
 from requorum.hosts import batching
 from requorum.hosts.connection import LocalConnection
 from requorum.hosts.parallel import Task
@@ -22,13 +24,16 @@ from requorum.hosts.rpc.client import ConnectionLost
 from requorum.hosts.ssh import client
 from requorum.hosts.ssh.address import Address
 from requorum.hosts.system import append_only, commands, files, member_files
+from requorum.inventory.inventory import Host
 from requorum.runs.state.host_copies import HostCopies
+from requorum.survey.member.reading import survey_member
 
 
 class AgentHere(RemoteConnection):
     """A connection whose transport is a pipe."""
 
     has_python = True
+    preamble = ""
 
     def start_session(self, script, args):
         return client.Session(["sh", "-c"], client.as_user(script, args), "")
@@ -36,7 +41,9 @@ class AgentHere(RemoteConnection):
     def _connect(self):
         with barrier.ignored(), self._lock:
             if self._channel is None or not self._channel.alive:
-                session = self.start_session('exec "$@"', [sys.executable, "-I", "-u", "-c", bundle.BOOT])
+                session = self.start_session(
+                    'exec "$@"', [sys.executable, "-I", "-u", "-c", self.preamble + bundle.BOOT]
+                )
                 self._greet(session, str, sent=False)
                 self._adopt_agent(session)
             return self._channel
@@ -207,8 +214,9 @@ def test_reading_ahead_stops_at_an_unmet_condition(host, tmp_path):
 
 def test_a_later_block_reads_the_known_settings_in_one_request_but_no_data_disk(host, tmp_path, caplog):
     settings = [Path("/etc/passwd"), Path("/etc/group")]
-    for path in (*settings, tmp_path):
-        assert host.call(files.check_exists, path)
+    with batching.remembering(host):
+        for path in (*settings, tmp_path):
+            assert host.call(files.check_exists, path)
     with caplog.at_level("DEBUG", "requorum.calls"), batching.remembering(host):
         assert all(host.call(files.check_exists, path) for path in settings)
     assert (host.requests, str(tmp_path) in caplog.text) == (3 + 1, False)
@@ -245,3 +253,48 @@ def test_the_files_of_a_process_are_never_reused_or_read_unasked(host, tmp_path)
             with subprocess.Popen(["cat"], stdin=subprocess.PIPE) as child:
                 assert host.call(files.check_exists, Path(f"/proc/{child.pid}"))
             assert not host.call(files.check_exists, Path(f"/proc/{child.pid}"))
+
+
+def test_a_file_that_was_read_outside_a_block_is_not_read_again_unasked(host, caplog):
+    host.call(files.read_file, Path("/etc/group"))
+    with caplog.at_level("DEBUG", "requorum.calls"), batching.remembering(host):
+        assert host.call(files.check_exists, Path("/etc/passwd"))
+    assert ("/etc/passwd" in caplog.text, "/etc/group" in caplog.text) == (True, False)
+
+
+def test_a_frozen_agent_is_noticed_before_the_limit_of_a_long_request(host, tmp_path, monkeypatch):
+    monkeypatch.setattr("requorum.hosts.rpc.client.SILENCE_SECONDS", 0.2)
+    agent = int(host.call(files.read_file, Path("/proc/self/stat")).split()[0])
+
+    def action():
+        host.call(files.make_dir, tmp_path / "a")
+        host.call(files.make_dir, tmp_path / "b")
+
+    os.kill(agent, signal.SIGSTOP)
+    try:
+        with pytest.raises(ConnectionLost, match="timed out after 0 s"):
+            batching.pipelined(host, action)
+    finally:
+        with contextlib.suppress(ProcessLookupError):
+            os.kill(agent, signal.SIGKILL)
+
+
+def test_a_survey_never_connects_to_a_name_that_does_not_resolve(host, tmp_path):
+    """Such a connection waits for every name server, and its timeout would make the whole host unreachable."""
+    host.preamble = (
+        "import socket\nreal = socket.getaddrinfo\n"
+        "def look_up(name, port, *rest, **options):\n"
+        "    if name == '127.0.0.1':\n        return real(name, port, *rest, **options)\n"
+        f"    open({str(tmp_path / 'ports')!r}, 'a').write(f'{{port}} ')\n"
+        "    raise socket.gaierror(-3, 'Temporary failure in name resolution')\n"
+        "socket.getaddrinfo = look_up\n"
+    )
+    (tmp_path / "etcd.yml").write_text(
+        f"name: m1\ndata-dir: {tmp_path}/data\n"
+        "advertise-client-urls: http://m1.invalid:1\nlisten-client-urls: http://127.0.0.1:1\n"
+    )
+    spec = ProcessSpec(config=str(tmp_path / "etcd.yml"), log=str(tmp_path / "log"))
+    with batching.remembering(host):
+        member = survey_member(Host(name="here", roles=("etcd",), etcd=spec), host, None, in_full=True)
+    assert member.known_config.endpoint == "http://127.0.0.1:1"
+    assert set((tmp_path / "ports").read_text().split()) == {"None"}

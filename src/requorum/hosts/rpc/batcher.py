@@ -16,6 +16,8 @@ from requorum.hosts.rpc.sequence import ANYTHING, meets
 
 MAX_AGE_SECONDS = 5.0
 """How long a result is reused. A loop that polls within a block therefore still sees a change."""
+MAX_AGE_SHARE = 1 / 30
+"""A slow call, such as the read of a whole db, is worth keeping for this share of its time limit."""
 MAX_FILES = 200
 MAX_FILE_CHARACTERS = 32768
 """The limits on the files that are kept between blocks. They cover a member's settings and certificates."""
@@ -132,7 +134,8 @@ class Batcher:
         if found is None:
             return None
         read_at, read_through, response = found
-        return response if read_through is channel and time.monotonic() < read_at + MAX_AGE_SECONDS else None
+        max_age = max(MAX_AGE_SECONDS, call.seconds * MAX_AGE_SHARE)
+        return response if read_through is channel and time.monotonic() < read_at + max_age else None
 
     def _system_files(self, asked: Call) -> list[tuple[Call, Response | None]]:
         with self._lock:
@@ -153,7 +156,8 @@ class Batcher:
 
     def _store(self, channel: Channel, changes: int, results: list[tuple[Call, Response]]) -> None:
         for call, response in results:
-            self.presume(call, response)
+            if self._blocks or call.key in self._files:  # other reads, such as those of a backup's keys, are not kept
+                self.presume(call, response)
             with self._lock:
                 if self._blocks and changes == self._changes:
                     self._remembered[call.key] = (time.monotonic(), channel, response)

@@ -5,7 +5,7 @@ import json
 import re
 import threading
 from collections.abc import Callable
-from concurrent.futures import Future
+from concurrent.futures import Future, wait
 from concurrent.futures import TimeoutError as FutureTimeout
 from typing import IO, Any
 
@@ -16,6 +16,8 @@ from requorum.hosts.ssh.client import Session
 from requorum.hosts.timeouts import call_timeout
 
 SEND_SECONDS = 60.0
+SILENCE_SECONDS = 70.0
+"""A request with several calls has a long time limit. It ends early if not even a keepalive follows it in this time."""
 _DEFAULT_CANDIDATES = ("python3", "/usr/bin/python3", "/usr/libexec/platform-python", "/opt/bin/python")
 _EXITED = re.compile(r"(.+) exited with status \d{1,3}")
 _UNSUITABLE = "requorum: "
@@ -39,6 +41,7 @@ class Channel:
         self._lock = threading.Lock()
         self._pending: dict[int, Future[Any]] = {}
         self._last_id = 0
+        self._lines_read = 0
         threading.Thread(target=self._read_responses, daemon=True).start()
 
     def call(
@@ -57,6 +60,10 @@ class Channel:
         name, seconds = limit or (function.__name__, call_timeout(function, kwargs.get("seconds")))
         request_id, pending_call = self._send(function, args, kwargs)
         try:
+            if limit and seconds > SILENCE_SECONDS:
+                lines_read = self._lines_read
+                if not wait([pending_call], SILENCE_SECONDS).done and self._lines_read == lines_read:
+                    raise self.give_up(name, SILENCE_SECONDS)
             response = pending_call.result(timeout=seconds)
         except FutureTimeout:
             self._pending.pop(request_id, None)
@@ -109,6 +116,7 @@ class Channel:
         fault = ""
         try:
             while line := validation.read_line(self.session.stdout):
+                self._lines_read += 1
                 response: Any = json.loads(line)
                 if not isinstance(response, dict):
                     break  # this output is not from the agent
