@@ -14,12 +14,14 @@ from requorum.hosts.workloads.inheritance import Member
 from requorum.hosts.workloads.kubectl import Kubectl, Object
 
 
-def find_missing(kubectl: Kubectl, statefulset: Object, member: Member, *, in_use: bool) -> dict[str, bool]:
+def find_missing(
+    kubectl: Kubectl, listed: list[Object], statefulset: Object, member: Member, *, in_use: bool
+) -> dict[str, bool]:
     """Return the claims without a volume, and whether each exists. Raises Unreachable if a claim cannot be read.
 
-    ``in_use`` means that the member's own pod exists.
+    ``listed`` are the namespace's claims. ``in_use`` means that the member's own pod exists.
     """
-    claims, missing = {it["metadata"]["name"]: it for it in kubectl.get("persistentvolumeclaims")}, {}
+    claims, missing = {it["metadata"]["name"]: it for it in listed}, {}
     for name in pod_specs.claims_by_mount(member.pod, member.container).values():
         claim = claims.get(name)
         if claim and claim.get("status", {}).get("phase") == "Bound":

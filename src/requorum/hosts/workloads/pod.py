@@ -25,7 +25,6 @@ from requorum.hosts.workloads.pod_specs import MEMBER, ROLE
 START_SECONDS = 240.0
 _SILENT_SECONDS = 40.0
 """How long a pod may stay unscheduled, or without a word from its node."""
-_CACHE_SECONDS = 3.0
 _FAULTS = (*pod_specs.IMAGE_FAULTS, "CreateContainerConfigError", "CreateContainerError", "CrashLoopBackOff")
 _WITHOUT_VOLUME: dict[bool | None, str] = {
     True: ", which has no volume",
@@ -52,6 +51,7 @@ class PodWorkload:
     def __init__(self, target: Target) -> None:
         self._name, self._image, self._overlay = target.name, target.helper_image, target.overlay
         self._set = statefulset.of(target)
+        self._set.pod_names.add(self._name)
         self._kubectl = self._set.kubectl
         self._helper = ""
         self._helper_address = self._helper_node = ""
@@ -60,19 +60,20 @@ class PodWorkload:
         self._bad_image = ""
         self._as_member: list[str] = []
         self._files: dict[str, str] = {}
-        self._state: tuple[float, Object, Object | None] | None = None
+        self._state: tuple[Object, Object, Object | None] | None = None
+        self._changed_at = time.monotonic()  # an earlier read lacks this member's own changes
 
     def _read(self, *, fresh: bool) -> tuple[Object, Object | None]:
         """Return the StatefulSet with the member's revision, and the member's own pod if it exists."""
-        if fresh or self._state is None or time.monotonic() > self._state[0] + _CACHE_SECONDS:
-            found, others = self._set.read(f"pod/{self._name}")
-            pod = others.get("Pod")
+        found, pods = self._set.read_with_pods(time.monotonic() if fresh else self._changed_at)
+        if self._state is None or self._state[0] is not found:
+            pod = pods.get(self._name)
             self._is_left_out = pod is not None and statefulset.is_left_out(pod)
             self._is_held = pod is not None and statefulset.is_held(pod)
             own = None if pod is None or pod_specs.is_placeholder(pod) else pod
             as_of = self._set.as_of(found, self._name, own)
             self._is_outdated = as_of is not found
-            self._state = time.monotonic(), as_of, own
+            self._state = found, as_of, own
         return self._state[1:]
 
     def describe(self, *, fresh: bool = False) -> Description:
@@ -129,7 +130,8 @@ class PodWorkload:
         if self._helper:
             return
         member = self._set.as_admitted(self._set.member(found, self._name), pod)
-        self._missing = claims.find_missing(self._kubectl, found, member, in_use=pod is not None)
+        listed = self._set.claims(self._changed_at)
+        self._missing = claims.find_missing(self._kubectl, listed, found, member, in_use=pod is not None)
         own = [it for it in self._set.services(found) if it["metadata"]["name"] == member.pod["spec"]["subdomain"]]
         user = pod_specs.helper_user(member, self._overlay)
         options = pod_specs.HelperOptions(
@@ -188,7 +190,7 @@ class PodWorkload:
         for claim in (pod_specs.claim(found, name, self._name) for name in self._missing if name not in existing):
             assert claim
             self._kubectl.create(claim)
-        self._binds_claims = True
+        self._binds_claims, self._changed_at = True, time.monotonic()
         return True
 
     def read_file(self, path: str) -> str:
@@ -296,7 +298,7 @@ class PodWorkload:
         member = self._set.member(found, self._name)
         if not self._is_held:
             self._set.take_over(member if self._is_recovery_pod else self._set.as_admitted(member, pod), self._overlay)
-            self._state = None
+            self._changed_at = time.monotonic()
         if not self._is_recovery_pod:
             self._relabel(member, recovery=True)
 
@@ -304,7 +306,7 @@ class PodWorkload:
         if self._is_recovery_pod:
             self._relabel(self._set.member(self._read(fresh=False)[0], self._name), recovery=False)
         self._set.hand_back(self._name, start=start, replicas=replicas, overlay=self._overlay)
-        self._state = None
+        self._changed_at = time.monotonic()
 
     def _relabel(self, member: Member, *, recovery: bool) -> None:
         """Give the helper the member's labels, and with them its DNS name, or take them away."""

@@ -15,12 +15,14 @@ Invariants:
 import contextlib
 import functools
 import json
+import math
 import re
 import threading
 import time
 import weakref
 from collections.abc import Callable, Iterator, Mapping, Sequence
 from dataclasses import replace
+from typing import TypeVar, cast
 
 from requorum.base.errors import RequorumError, UsageError
 from requorum.base.runtime.polling import attempts
@@ -46,6 +48,7 @@ STOP_SECONDS = 90.0
 _GRACE_SECONDS = 10
 _CONTROLLER_SECONDS = 60.0
 _RECHECK_SECONDS = 20.0
+_CACHE_SECONDS = 3.0
 _STRATEGY = "requorum.io/update-strategy"
 """The annotation that keeps the update strategy while the template has the gate."""
 _REVISIONS = "requorum.io/revisions"
@@ -53,6 +56,7 @@ _REVISIONS = "requorum.io/revisions"
 _LEFT_OUT = "requorum.io/left-out"
 """The label of a placeholder for a member that is not part of the run."""
 _SHARED: "weakref.WeakValueDictionary[tuple[Kubectl, str], StatefulSet]" = weakref.WeakValueDictionary()
+T = TypeVar("T")
 
 
 def of(target: Target) -> "StatefulSet":
@@ -70,6 +74,9 @@ class StatefulSet:
         self.label = f"StatefulSet {kubectl.namespace}/{name}"
         self._lock = threading.RLock()
         self._takeovers = 0
+        self.pod_names: set[str] = set()
+        self._read_lock = threading.Lock()
+        self._reads: dict[tuple[str, ...], tuple[float, float, object]] = {}
         self._denied: list[tuple[str, str]] | None = None
         self._unpaused: tuple[float, list[Obstacle]] = (-_RECHECK_SECONDS, [])
         self._templates: dict[str, Object] = {}
@@ -77,10 +84,11 @@ class StatefulSet:
         self._services: tuple[float, list[Object]] = (-_RECHECK_SECONDS, [])
 
     def read(self, *others: str) -> tuple[Object, dict[str, Object]]:
-        """Return the StatefulSet, and those of the objects ``others`` that exist, by kind."""
+        """Return the StatefulSet, and those of the pods ``others`` that exist, by name."""
+        pods = (f"pod/{name}" for name in others)
         found = {
-            item["kind"]: item
-            for item in self.kubectl.get(f"statefulset/{self.name}", *others, "--show-managed-fields")
+            item["metadata"]["name"] if item["kind"] == "Pod" else item["kind"]: item
+            for item in self.kubectl.get(f"statefulset/{self.name}", *pods, "--show-managed-fields")
         }
         if "StatefulSet" not in found:
             hint = f"list the StatefulSets with `{Kubectl('', *self._cluster).command('get', 'statefulsets', '-A')}`"
@@ -90,6 +98,24 @@ class StatefulSet:
             hint = "run `requorum init` to find the StatefulSets that run etcd"
             raise UsageError(f"{self.label} does not run etcd; its images are {images}", hint=hint)
         return found["StatefulSet"], found
+
+    def read_with_pods(self, since: float) -> tuple[Object, dict[str, Object]]:
+        """Return a recent :meth:`read` of every member's pod, which began at ``since`` or later."""
+        names = sorted(self.pod_names)
+        return self._recent(("pods", *names), since, lambda: self.read(*names))
+
+    def claims(self, since: float) -> list[Object]:
+        """Return a recent list of the namespace's claims, which was requested at ``since`` or later."""
+        return self._recent(("claims",), since, lambda: self.kubectl.get("persistentvolumeclaims"))
+
+    def _recent(self, key: tuple[str, ...], since: float, read: Callable[[], T]) -> T:
+        """Share one read among the members, which usually ask at the same time."""
+        with self._read_lock:
+            began, ended, result = self._reads.get(key, (-math.inf, -math.inf, None))
+            if began < since or time.monotonic() > ended + _CACHE_SECONDS:
+                began, result = time.monotonic(), read()
+                self._reads[key] = began, time.monotonic(), result
+            return cast("T", result)
 
     def as_of(self, statefulset: Object, name: str, pod: Object | None) -> Object:
         """Return the StatefulSet with the template that a member runs. ``pod`` is its own, if it exists.
