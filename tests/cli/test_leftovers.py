@@ -481,3 +481,17 @@ def test_a_quick_survey_does_not_compare_copies_of_a_data_dir_in_full(requorum: 
     assert len(json.loads(result.out)["survey"]["snapshots"]) == 3
     assert "data_dir.read_snapshot" in result.err
     assert "data_dir.states_at" not in result.err
+
+
+@pytest.mark.slow
+@pytest.mark.etcd
+def test_resuming_a_finished_run_names_the_unfinished_one(requorum: Requorum, one: Cluster) -> None:
+    requorum("recover", "-i", one.inventory, *one.yes, code=0)
+    finished, fences = requorum.run_name(), requorum.journal().count("-fence")
+    child = requorum.start("restore", one.saved, "-i", one.inventory, *one.yes)
+    wait_until(lambda: requorum.journal().count("-fence") > fences, "the restore fences etcd", 60)
+    child.kill()
+    child.communicate(timeout=10)
+    ended = requorum("resume", finished, "-i", one.inventory, *one.yes, code=2)
+    (unfinished,) = {path.name for path in (requorum.state / "runs").iterdir()} - {finished}
+    assert ended.hint.startswith(f"hint: run {unfinished} has not finished; run `requorum status")

@@ -229,7 +229,8 @@ def resume(
     with open_run(run, at, without) as journal, translate_errors(journal):
         require_recovery_run(journal)
         if journal.state:
-            raise UsageError(f"run {run} is already {journal.state}", hint=hints.hint(journal))
+            hint = _hint_for_lock_holder(journal) or hints.hint(journal)
+            raise UsageError(f"run {run} is already {journal.state}", hint=hint)
         operator.gate_presence()
         operator.gate_name(journal.plan.cluster)
         leaving = exclude_hosts(journal, without)
@@ -251,6 +252,19 @@ def require_recovery_run(journal: Journal) -> None:
             f"run {journal.plan.run} is a {journal.plan.kind}, not a recovery, and did not move any data",
             hint=Hint("run ", suggest("startup"), " to start the cluster, or ", suggest("shutdown"), " to stop it"),
         )
+
+
+def _hint_for_lock_holder(journal: Journal) -> str | Hint:
+    """Return a hint if another run holds the members' locks. The operator probably meant that one."""
+    assert journal.connections is not None
+    for member in journal.plan.members:
+        if member.host in journal.absent:
+            continue
+        with contextlib.suppress(RequorumError):
+            other = lock.read(journal.connections[member.host], member).get("run", journal.plan.run)
+            if other != journal.plan.run:
+                return Hint(f"run {other} has not finished; run ", suggest("status"), " to see how to continue it")
+    return ""
 
 
 def remaining_runbook(run: str, at: HostSelection) -> list[str]:
