@@ -13,6 +13,12 @@ from requorum.hosts.timeouts import call_timeout
 
 _LOG = logging.getLogger("requorum.calls")
 _LOGGABLE = re.compile(r"/\S*|\S+\.service|https?://[^\s@]+")
+_DESCRIPTIONS = {
+    "append_if_held": "write the journal",
+    "append_missing": "write the journal",
+    "fault_of_restored": "check the restored db",
+}
+"""The functions whose names would read like errors."""
 
 
 @contextlib.contextmanager
@@ -45,6 +51,8 @@ def _loggable_args(function: Callable[..., object], args: Sequence[object]) -> l
 
 def _describe_call(function: Callable[..., object], args: Sequence[object]) -> str:
     """Describe a call in a few words, such as ``systemctl stop etcd.service`` or ``read member /var/lib/etcd``."""
+    if function.__name__ in _DESCRIPTIONS:
+        return _DESCRIPTIONS[function.__name__]
     first, *rest = _loggable_args(function, args)
     if first.endswith(f".{function.__name__}"):
         return " ".join([function.__name__.replace("_", " "), *rest[:1]])
