@@ -1,12 +1,16 @@
 """A recovery makes few round trips, and survives a link that drops in the middle of any request."""
 
 import json
+import re
+import sys
 from pathlib import Path
 
 import pytest
 
 from lab.benchmarks.bench import COUNTING, Link
 from lab.datasets import filler
+from lab.machines import network
+from tests.cli.terminal import Terminal
 
 from .world import break_all_members
 
@@ -70,3 +74,32 @@ def test_the_link_is_cut_in_each_request_with_several_actions(world):
     world.assert_recovered(report)
     assert {name: world.set_aside_data(report["run"], name) for name in before} == before
     assert len(cuts.read_text().splitlines()) >= 15
+
+
+@pytest.mark.slow
+def test_the_guide_says_what_has_changed_and_resumes_once_the_hosts_are_back(world):
+    break_all_members(world)
+    name, argv = world.yes[-1], [sys.executable, "-m", "requorum", "on-call", "-i", str(world.inventory)]
+    replies = {"[y/N]:": "y", "to continue:": name, "(Enter to skip):": "", '"stop":': ""}
+    with (
+        DELAYED.applied_to(world.lab),
+        Terminal(network.enter(world.lab.name, argv), world.env, columns=2000) as screen,
+    ):
+        answered, is_cut, waits = 0, False, []
+        while screen.read(300):
+            if not is_cut and re.search(r"\d+/\d+ move ", screen.raw):
+                world.lab.cut()
+                is_cut = True
+            lines = screen.lines
+            prompt = next((ending for ending in replies if lines[-1].rstrip().endswith(ending)), None)
+            if prompt and len(lines) > answered:
+                if prompt == '"stop":':
+                    waits.append("\n".join(lines[answered:]))
+                    world.lab.boot()
+                answered = len(lines)
+                screen.type(replies[prompt])
+        code, lines = screen.end()
+    assert (code in (0, 3), len(waits)) == (True, 1), "\n".join(lines)
+    assert "error: the run stopped at" in waits[0]
+    assert "none of it is lost" in waits[0]
+    assert any(line.startswith("Done. The cluster is serving.") for line in lines)

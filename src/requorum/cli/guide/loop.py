@@ -105,12 +105,14 @@ class _Guide:
                 # No host answers, or a chosen repair cannot be made. Without a survey, there is no next action.
                 if isinstance(err, Refused) and err.code != "repair-refused":
                     raise
+                screens.print_stopped_run(self.answers)
                 if shown.is_new("no survey", err.message):
                     prompts.say(f"blocked: {err.message}", f"  fix: {err.hint}" if err.hint else "")
                 if not prompts.wants_another_look():
                     err.message, err.hint = _STOPPED, self._how_to_continue()
                     raise self._with_changes(err) from None
-                self.fixed_by_hand = True
+                # The operator's fix may have removed the cause of the last command's failure too.
+                self.answers, self.fixed_by_hand = self.answers.after_command(()), True
 
     def _propose(self, look: Look) -> tuple[Look, Action]:
         """Return the next action, with the look that it follows from. Only a check can end the guide."""

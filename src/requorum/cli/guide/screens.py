@@ -4,6 +4,7 @@ from collections.abc import Callable, Sequence
 from dataclasses import replace
 
 from requorum.base import errors
+from requorum.base.errors import StoppedMidway
 from requorum.cli.guide import looking
 from requorum.cli.guide.looking import Look
 from requorum.cli.render import contents as render_contents
@@ -73,6 +74,13 @@ def print_other_failure(answers: Answers, action: Action) -> None:
         return
     if shown.is_new("failure", failure):
         console.console().print(f"note: the last command did not go ahead: {failure.message}")
+
+
+def print_stopped_run(answers: Answers) -> None:
+    """Say where the last command stopped and what it has changed, when no survey can show that."""
+    if isinstance(failure := answers.failure, StoppedMidway):
+        console.console().print(f"error: {failure.message}")
+        console.console().print(f"changed: {failure.changed}")
 
 
 def _topic(action: Action) -> str:
