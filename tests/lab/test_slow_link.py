@@ -1,7 +1,6 @@
 """A recovery makes few round trips, and survives a link that drops in the middle of any request."""
 
 import json
-import re
 import sys
 from pathlib import Path
 
@@ -87,7 +86,7 @@ def test_the_guide_says_what_has_changed_and_resumes_once_the_hosts_are_back(wor
     ):
         answered, is_cut, waits = 0, False, []
         while screen.read(300):
-            if not is_cut and re.search(r"\d+/\d+ move ", screen.raw):
+            if not is_cut and any("-move-in" in path.read_text() for path in world.state.glob("runs/*/journal.jsonl")):
                 world.lab.cut()
                 is_cut = True
             lines = screen.lines
