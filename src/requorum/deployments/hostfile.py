@@ -30,12 +30,17 @@ def read(host: Connection, path: Path | str) -> bytes:
 
 def read_ahead(host: Connection, paths: Sequence[str]) -> None:
     """Fetch files in one request, if the caller's block remembers them for :func:`read`."""
-    batching.read_ahead(host, *(partial(files.read_head, Path(path), MAX_BYTES + 1) for path in paths))
+    batching.read_ahead(host, *map(reading, paths))
+
+
+def reading(path: Path | str) -> "partial[bytes]":
+    """Return the call that :func:`read` makes."""
+    return partial(files.read_head, Path(path), MAX_BYTES + 1)
 
 
 def presume(host: Connection, path: Path | str, content: bytes) -> None:
     """Tell a pipeline what :func:`read` will return for a file that the caller has just written."""
-    batching.presume(host, partial(files.read_head, Path(path), MAX_BYTES + 1), content)
+    batching.presume(host, reading(path), content)
 
 
 def resolve(host: Connection, path: Path | str) -> Path:

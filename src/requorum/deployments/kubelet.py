@@ -36,6 +36,7 @@ MANIFEST_DIR = "/etc/kubernetes/manifests"
 SOCKETS = ("/run/containerd/containerd.sock", "/var/run/crio/crio.sock")
 ROOT = "/var/lib/kubelet"
 CONFIG = f"{ROOT}/config.yaml"
+_USUAL_ENV_FILES = ("/var/lib/kubelet/kubeadm-flags.env", "/etc/default/kubelet")
 _HOST_NAME = Path("/proc/sys/kernel/hostname")
 DF_SECONDS = 10.0
 
@@ -190,8 +191,10 @@ class Kubelet:
 def read(host: Connection) -> Kubelet:
     """Return the settings that kubelet would start with, using kubeadm's defaults for any that are not set."""
     usual = [partial(files.check_exists, Path(path)) for path in (CONFIG, *SOCKETS)]
-    batching.read_ahead(host, unitfile.reading(UNIT), partial(files.read_file, _HOST_NAME), *usual)
-    return from_unit(host, unitfile.show(host, UNIT))
+    settings_files = map(hostfile.reading, (CONFIG, *_USUAL_ENV_FILES))
+    with batching.remembering(host):
+        batching.read_ahead(host, unitfile.reading(UNIT), partial(files.read_file, _HOST_NAME), *usual, *settings_files)
+        return from_unit(host, unitfile.show(host, UNIT))
 
 
 def from_unit(host: Connection, unit: Unit) -> Kubelet:

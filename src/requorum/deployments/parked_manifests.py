@@ -9,8 +9,10 @@ different clusters. Each run holds its own hard link, and the manifest is restor
 """
 
 import contextlib
+from collections.abc import Sequence
 from functools import partial
 from pathlib import Path
+from typing import Any
 
 from requorum.base.errors import RequorumError
 from requorum.deployments import hostfile
@@ -43,7 +45,19 @@ def list_names(host: Connection, directory: Path) -> list[str]:
     batching.read_ahead(host, partial(files.list_dir, directory), partial(files.list_dir, parking_dir(directory)))
     listed = [name for name in host.call(files.list_dir, directory) if not name.startswith(".")]
     parked = [name for name in host.call(files.list_dir, parking_dir(directory)) if not name.startswith(".")]
-    return sorted({*listed, *(name.rpartition(_FENCED)[0] for name in parked if _FENCED in name)})
+    names = sorted({*listed, *(name.rpartition(_FENCED)[0] for name in parked if _FENCED in name)})
+    batching.read_ahead(host, *readings([directory / name for name in names]))
+    return names
+
+
+def readings(manifests: Sequence[Path]) -> "list[partial[Any]]":
+    """Return the calls of :func:`fences`, and those of :func:`read` for manifests that are in place."""
+    directories = dict.fromkeys(parking_dir(manifest.parent) for manifest in manifests)
+    return [
+        *(partial(files.list_dir, directory) for directory in directories),
+        *(partial(files.check_exists, manifest) for manifest in manifests),
+        *map(hostfile.reading, manifests),
+    ]
 
 
 def fenced_by(host: Connection, manifest: Path) -> str:
@@ -121,8 +135,8 @@ def release(host: Connection, manifest: Path, run: str) -> None:
     manifest was recreated while it was fenced.
     """
     original, fenced = original_path(manifest, run), fenced_path(manifest, run)
-    exists = host.call(files.check_exists, manifest)
-    if host.call(files.check_exists, original):
+    exists = batching.expect(False, host, files.check_exists, manifest)
+    if batching.expect(False, host, files.check_exists, original):
         if exists:
             host.call(files.remove_created, fenced)
             host.call(files.replace_durably, original, manifest)
@@ -130,7 +144,7 @@ def release(host: Connection, manifest: Path, run: str) -> None:
             host.call(files.replace_durably, original, fenced)
             host.call(files.rename_durably, fenced, manifest)
         host.call(files.remove_created, original)  # rename() is a no-op between hard links to the same file
-    elif host.call(files.check_exists, fenced):
+    elif batching.expect(True, host, files.check_exists, fenced):
         if exists:
             raise RequorumError(
                 f"{manifest} was recreated while it was fenced", hint=f"the original manifest is at {fenced}"
@@ -148,9 +162,9 @@ def _restore_if_unfenced(host: Connection, manifest: Path) -> None:
     always sees that no fences remain.
     """
     released = fenced_path(manifest, _RELEASED)
-    if not host.call(files.check_exists, released) or fences(host, manifest):
+    if not batching.expect(True, host, files.check_exists, released) or fences(host, manifest):
         return
-    if host.call(files.check_exists, manifest):
+    if batching.expect(False, host, files.check_exists, manifest):
         host.call(files.remove_created, released)
         return
     with contextlib.suppress(FileNotFoundError, FileExistsError):  # another run moved it first

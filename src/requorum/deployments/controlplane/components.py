@@ -152,10 +152,11 @@ def _stop_service(host: Connection, service: Service, grace: float) -> None:
 def read_all_fences(host: Connection, components: Sequence[Component]) -> dict[Component, tuple[str, ...]]:
     """Return the runs that fence each component now."""
     shown = _show_units(host, components)
+    of_pods = pods.read_fences(host, pods_in(components))
     found: dict[Component, tuple[str, ...]] = {}
     for component in components:
         if isinstance(component, ControlPod):
-            found[component] = parked_manifests.fences(host, Path(component.manifest))
+            found[component] = of_pods[component]
         elif component.engine:
             found[component] = fences.list_runs(host, component.engine, component.unit)
         else:
@@ -171,10 +172,11 @@ def read_fences(host: Connection, component: Component) -> tuple[str, ...]:
 def read_states(host: Connection, components: Sequence[Component]) -> dict[Component, State]:
     """Return whether each component is running now."""
     shown = _show_units(host, components)
+    of_pods = pods.read_states(host, pods_in(components))
     found: dict[Component, State] = {}
     for component in components:
         if isinstance(component, ControlPod):
-            found[component] = pods.read_state(host, component)
+            found[component] = of_pods[component]
         elif component.engine:
             found[component] = containers.read_state(host, component)
         else:

@@ -5,8 +5,9 @@ manifests are later restored unchanged. The API server starts first, and the oth
 """
 
 import os
-from collections.abc import Sequence
+from collections.abc import Mapping, Sequence
 from dataclasses import dataclass
+from functools import partial
 from pathlib import Path
 
 from requorum.base.errors import RequorumError, Unreachable
@@ -94,9 +95,13 @@ def stop(host: Connection, pods: Sequence[ControlPod], programs: Sequence[str], 
     parallel_map(wait_gone, pods)
 
 
+def _container_listing(pod: ControlPod) -> "partial[tuple[str, ...]]":
+    return partial(cri.list_running_containers, pod.socket, pod.namespace, pod.pod, sandbox=False)
+
+
 def _running_containers(host: Connection, pod: ControlPod) -> tuple[str, ...]:
     try:
-        return host.call(cri.list_running_containers, pod.socket, pod.namespace, pod.pod, sandbox=False)
+        return batching.result_of(host, _container_listing(pod))
     except RequorumError:
         return ()
 
@@ -112,14 +117,43 @@ def read_launch(host: Connection, pod: ControlPod) -> Launch:
         return Launch(argv=argv, mounts=(), problem=err.message)
 
 
-def read_state(host: Connection, pod: ControlPod) -> State:
-    """Return a pod's current state. Its process shows that even if the container runtime cannot be asked."""
-    component = _read_component(host, Path(pod.manifest))
-    pids = [
-        process.pid
-        for process in host.call(processes.list_processes)
-        if (component and process.words == component.command)
-        or (process.on_host and identify(process.words) == pod.program)
-    ]
-    attempt = str(min(pids)) if pids else next(iter(_running_containers(host, pod)), "")
-    return State(running=bool(attempt), attempt=attempt)
+def read_fences(host: Connection, pods: Sequence[ControlPod]) -> dict[ControlPod, tuple[str, ...]]:
+    """Return the runs that fence each pod now."""
+    if not pods:
+        return {}
+    with batching.remembering(host):
+        batching.read_ahead(host, *parked_manifests.readings([Path(pod.manifest) for pod in pods]))
+        return {pod: parked_manifests.fences(host, Path(pod.manifest)) for pod in pods}
+
+
+def read_states(host: Connection, pods: Sequence[ControlPod]) -> dict[ControlPod, State]:
+    """Return the current state of each pod. Its process shows that even if the container runtime cannot be asked."""
+    if not pods:
+        return {}
+    with batching.remembering(host):
+        manifests = [Path(pod.manifest) for pod in pods]
+        batching.read_ahead(host, *parked_manifests.readings(manifests), partial(processes.list_processes))
+        components = {pod: _read_component(host, Path(pod.manifest)) for pod in pods}
+        attempts_by_pod = _first_pids(host, components)
+        without_process = [pod for pod in pods if not attempts_by_pod[pod]]
+        batching.read_ahead(host, *map(_container_listing, without_process))
+        containers = {pod: next(iter(_running_containers(host, pod)), "") for pod in without_process}
+    if any(containers.values()):
+        # It may have started after the first look. A change from its ID to its pid would then count as a restart.
+        attempts_by_pod = _first_pids(host, components)
+    found = {pod: attempts_by_pod[pod] or containers.get(pod, "") for pod in pods}
+    return {pod: State(running=bool(attempt), attempt=attempt) for pod, attempt in found.items()}
+
+
+def _first_pids(host: Connection, components: Mapping[ControlPod, _Component | None]) -> dict[ControlPod, str]:
+    """Return the lowest pid of each pod, or an empty string if it has no process."""
+    running, found = host.call(processes.list_processes), {}
+    for pod, component in components.items():
+        pids = [
+            process.pid
+            for process in running
+            if (component and process.words == component.command)
+            or (process.on_host and identify(process.words) == pod.program)
+        ]
+        found[pod] = str(min(pids)) if pids else ""
+    return found

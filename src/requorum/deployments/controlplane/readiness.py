@@ -126,6 +126,9 @@ def wait(host: Connection, watched: Sequence[Component]) -> tuple[str, ...]:
             pending = {it: why for it, why in pending.items() if not isinstance(it, ControlPod)}
         if not pending:
             break
+        absent = [it.program for it in pending if isinstance(it, ControlPod) and not watches[it].state.running]
+        if absent and host.has_python:
+            host.call(waiting.wait_for_program, absent, waiting.TURN_SECONDS)
         # A restart changes a component's attempt, so one look at the end shows whether it has stayed up.
         steady_at = now + min(watches[it].seconds_until_steady for it in pending)
         time.sleep(max(steady_at - time.monotonic() - POLL_SECONDS, 0))

@@ -4,12 +4,14 @@ import contextlib
 import json
 import re
 import tomllib
+from functools import partial
 from pathlib import Path
 from typing import Any
 
 from requorum.deployments import settings
 from requorum.deployments.kubelet import Kubelet
 from requorum.deployments.staticpod.values import CgroupMismatch
+from requorum.hosts import batching
 from requorum.hosts.connection import Connection
 from requorum.hosts.system import commands, cri, files
 from requorum.hosts.system.systemd import Unit
@@ -57,13 +59,22 @@ def containerd_config(runtime: Unit) -> str:
 
 def dump_containerd_config(host: Connection, runtime: Unit) -> str:
     """Return containerd's settings, with its defaults and imports. Raises ProgramError if it rejects them."""
+    return batching.result_of(host, config_dump(runtime)).out
+
+
+def config_dump(runtime: Unit) -> "partial[commands.Completed]":
+    """Return the call that :func:`dump_containerd_config` makes."""
     config = containerd_config(runtime)
     option = [] if config == _CONTAINERD_CONFIG else ["--config", config]  # only the default file may be missing
-    return _run(host, runtime.program, *option, "config", "dump")
+    return _command(runtime.program, *option, "config", "dump")
+
+
+def _command(*argv: str) -> "partial[commands.Completed]":
+    return partial(commands.run, argv, seconds=cri.COMMAND_SECONDS, tied=False)
 
 
 def _run(host: Connection, *argv: str) -> str:
-    return host.call(commands.run, argv, seconds=cri.COMMAND_SECONDS, tied=False).out
+    return batching.result_of(host, _command(*argv)).out
 
 
 def _read_runtime_driver(host: Connection, name: str, runtime: Unit) -> tuple[str, str]:

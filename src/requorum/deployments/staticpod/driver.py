@@ -12,6 +12,7 @@ otherwise create an empty data dir.
 import codecs
 from collections.abc import Collection, Mapping, Sequence
 from dataclasses import replace
+from functools import partial
 from pathlib import Path
 
 from requorum.base.errors import RequorumError
@@ -21,6 +22,7 @@ from requorum.deployments.config import MemberConfig
 from requorum.deployments.podvariables import Node
 from requorum.deployments.staticpod import supervision
 from requorum.deployments.staticpod.values import KubeletEvidence, StaticPodDeployment, StaticPodSpec
+from requorum.hosts import batching
 from requorum.hosts.connection import Connection
 from requorum.hosts.system import cri, files, net, pod_logs, processes, systemd, unit_endings
 from requorum.hosts.system.ending import Ending
@@ -164,6 +166,7 @@ def _client_tls(host: Connection, values: Mapping[str, str]) -> dict[str, str] |
     if not ca:
         return None
     cert, key = (Path(ca).with_name(f"healthcheck-client.{suffix}") for suffix in ("crt", "key"))
+    batching.read_ahead(host, partial(files.check_exists, cert), partial(files.check_exists, key))
     if not all(host.call(files.check_exists, path) for path in (cert, key)):
         return None
     return {"ca": ca, "cert": str(cert), "key": str(key)}
@@ -222,14 +225,14 @@ def verify_fence(host: Connection, deployment: StaticPodDeployment, _: Path, dir
     (unit,) = host.call(systemd.show_units, [kubelet.UNIT])
     state = host.call(systemd.verify_fence, kubelet.UNIT) if unit.fenced_by else f"{deployment.pod} is gone"
     _wait_until_gone(host, deployment, sandbox=unit.main_pid != 0)
-    running = host.call(processes.find_holders, list(directories))
+    running = batching.expect((), host, processes.find_holders, list(directories))
     if running:
         raise RequorumError(
             f"the fence is not effective: {running[0].command!r} (pid {running[0].pid}) is using the member's files",
             hint="find and stop whatever is starting etcd independently of kubelet",
         )
     for url in (config.endpoint, *config.peer_urls):
-        if host.call(net.probe_port, url):
+        if batching.expect(False, host, net.probe_port, url):
             raise RequorumError(
                 f"the fence is not effective: a process is listening on the member's URL {url}",
                 hint="find the process that is listening on that port and stop it",
@@ -343,7 +346,7 @@ def start(host: Connection, deployment: StaticPodDeployment, _: Path) -> None:
 
 def ensure_runtime(host: Connection, socket: str) -> None:
     """Start the container runtime if it does not respond. Raises RequorumError if it still does not respond."""
-    if not host.call(cri.diagnose_runtime, socket):
+    if not batching.expect("", host, cri.diagnose_runtime, socket):
         return
     unit = supervision.runtime_unit(host, socket)
     (state,) = host.call(systemd.show_units, [unit])
@@ -422,6 +425,7 @@ def read_ending(host: Connection, deployment: StaticPodDeployment, running: bool
     if not unit.main_pid:
         return ending
     # kubelet repeats an error that persists. One from before the last container ended did not prevent that container.
+    batching.read_ahead(host, partial(processes.read_process_age, unit.main_pid), partial(net.read_clock))
     age = min(host.call(processes.read_process_age, unit.main_pid), host.call(net.read_clock) - ending.at)
     seconds = max(min(age, RECENT_LOG_SECONDS), 1.0)
     error, is_sandbox = host.call(pod_logs.read_kubelet_error, kubelet.UNIT, deployment.pod, seconds)

@@ -6,7 +6,9 @@ For a member that runs steadily, this costs a few host calls and reads no log or
 import contextlib
 import re
 from dataclasses import replace
+from functools import partial
 from pathlib import Path
+from typing import Any
 
 from requorum.base.errors import RequorumError, Unreachable
 from requorum.deployments import kubelet, manifest, parked_manifests
@@ -15,6 +17,7 @@ from requorum.deployments.podvariables import Node
 from requorum.deployments.staticpod import cgroups, probe_faults
 from requorum.deployments.staticpod.values import Daemon, KubeletEvidence, StaticPodDeployment
 from requorum.deployments.wrappers import programs
+from requorum.hosts import batching
 from requorum.hosts.connection import Connection
 from requorum.hosts.system import commands, container_endings, cri, files, net, pod_endings, systemd, unit_endings
 from requorum.hosts.system.ending import Ending
@@ -80,7 +83,14 @@ def with_manifest(host: Connection, deployment: StaticPodDeployment, ending: End
 
 def read_kubelet(host: Connection, deployment: StaticPodDeployment, *, steady: bool) -> KubeletEvidence:
     """Return what keeps kubelet from running the pod. The cgroup drivers are compared only if etcd is not ``steady``."""
-    unit, runtime = host.call(systemd.show_units, [kubelet.UNIT, runtime_unit(host, deployment.socket)])
+    showing = partial(systemd.show_units, [kubelet.UNIT, runtime_unit(host, deployment.socket)])
+    calls: list[partial[Any]] = [
+        showing,
+        partial(files.read_file, SWAPS),
+        partial(cri.is_socket_closed, deployment.socket),
+    ]
+    batching.read_ahead(host, *calls, *([] if steady else [partial(net.read_clock)]))
+    unit, runtime = batching.result_of(host, showing)
     swaps = tuple(line.split()[0] for line in _read_text(host, SWAPS).splitlines()[1:] if line.strip())
     runtime_down = host.call(cri.is_socket_closed, deployment.socket)
     if steady and unit.main_pid and not (unit.restarts or swaps or runtime_down):

@@ -10,7 +10,7 @@ from collections.abc import Sequence
 from pathlib import Path
 
 from requorum.base.runtime.polling import attempts, wait_until
-from requorum.hosts.system import files, net
+from requorum.hosts.system import files, net, processes
 from requorum.hosts.timeouts import composite
 
 TURN_SECONDS = 1.0
@@ -25,6 +25,15 @@ def wait_for_data(paths: Sequence[Path], seconds: float) -> bool:
 def wait_for_port(url: str, seconds: float) -> bool:
     """Return whether a URL accepts connections. etcd then keeps a request waiting until it has a leader."""
     return bool(wait_until(lambda: net.probe_port(url), seconds, 0.02))
+
+
+def wait_for_program(names: Sequence[str], seconds: float) -> bool:
+    """Return whether a process runs one of the programs."""
+
+    def is_running() -> bool:
+        return any(Path(word).name in names for it in processes.list_processes() for word in it.words[:1])
+
+    return bool(wait_until(is_running, seconds, 0.1))
 
 
 def wait_for_apiserver(url: str, identities: Sequence[Sequence[str]], seconds: float) -> str:

@@ -55,10 +55,14 @@ def _examine(host: Connection, evidence: HostEvidence, members: Sequence[MemberE
     faults, starting = host.call(node_files.check_kubelet, own_files)
     running = {programs.identify(it.words): it for it in host.call(processes.list_processes) if it.on_host}
     # A pod that requorum has fenced is not broken, but its files must be sound before a run starts it.
-    down = [pod for pod in evidence.pods if pod.program not in running and not pods.read_state(host, pod).running]
-    for pod in evidence.pods if starting else down:  # a pod that keeps exiting is restarted quickly at first
-        launch = pods.read_launch(host, pod)
-        faults += host.call(node_files.check_needed, [launch.host_path(value) for _, value in launch.flags])
+    states = pods.read_states(host, [pod for pod in evidence.pods if pod.program not in running])
+    down = [pod for pod, state in states.items() if not state.running]
+    # A pod that keeps exiting is restarted quickly at first.
+    launches = [pods.read_launch(host, pod) for pod in (evidence.pods if starting else down)]
+    checks = [partial(node_files.check_needed, [it.host_path(value) for _, value in it.flags]) for it in launches]
+    batching.read_ahead(host, *checks)
+    for check in checks:
+        faults += batching.result_of(host, check)
     member = next((member for member in members if member.host == evidence.name), None)
     etcd = member.known_deployment if member and traits_of(member.known_deployment).needs_kubelet else None
     is_etcd_down = bool(member and etcd and not (member.known_process and member.known_process.running))
@@ -102,6 +106,8 @@ def _with_runtime(
     (unit,) = host.call(systemd.show_units, [supervision.runtime_unit(host, node.socket)])
     if Path(unit.program).name != "containerd":
         return replace(facts, unexamined=(*facts.unexamined, "the runtime's db and images (it is not containerd)"))
+    config_check = partial(node_files.check_runtime_config, cgroups.containerd_config(unit))
+    batching.read_ahead(host, cgroups.config_dump(unit), partial(cri.diagnose_runtime, node.socket), config_check)
     runtime = _read_containerd(host, unit, node.socket, images)
     is_down = bool(host.call(cri.diagnose_runtime, node.socket))
     faults = host.call(containerd_state.find_damaged_dbs, runtime.root) if is_down else ()

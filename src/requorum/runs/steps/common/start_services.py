@@ -5,6 +5,7 @@ This applies to services that were running or enabled before the run.
 
 from collections.abc import Sequence
 from dataclasses import dataclass, replace
+from functools import partial
 
 from requorum.base.shell.shellwords import Line
 from requorum.deployments.controlplane import components, programs, readiness
@@ -117,7 +118,7 @@ def _wait_for_unfenced(connection: Connection, host: PlanHost, fences: Fences) -
     watched: list[components.Component] = [it for it in expected if not fences[it]]
     kubelets = components.kubelets_in(host.services)
     if any(it in watched or components.read_state(connection, it).running for it in kubelets):
-        watched += [pod for pod in host.pods if not components.read_fences(connection, pod)]
+        watched += [pod for pod, runs in components.read_all_fences(connection, host.pods).items() if not runs]
     if all(it.program == programs.KUBELET for it in watched):
         return ()  # a host with only etcd can have a kubelet that was never configured
     return readiness.wait(connection, sorted(watched, key=lambda it: it.program != programs.API_SERVER))
@@ -125,7 +126,8 @@ def _wait_for_unfenced(connection: Connection, host: PlanHost, fences: Fences) -
 
 def _restore_pods(context: Context, host: PlanHost, pods: Sequence[ControlPod], runs: Sequence[str]) -> None:
     pin_images.renew(context, host)
-    components.unfence(context.connections[host.name], pods, runs)
+    connection = context.connections[host.name]
+    batching.pipelined(connection, partial(components.unfence, connection, pods, runs))
 
 
 def undo(context: Context, host: PlanHost) -> None:
