@@ -163,8 +163,7 @@ def _run_command(argv, env, cwd):
         open(old.fileno(), old.mode, 1 if old is sys.stderr else -1, old.encoding, old.errors, closefd=False)  # noqa: SIM115
         for old in (sys.stdin, sys.stdout, sys.stderr)
     )
-    comparison, reading = (sys.modules[f"requorum.survey.{name}"] for name in ("comparison", "member.reading"))
-    comparison.WAL_HASH_KEY = reading.WAL_HASH_KEY = secrets.token_bytes(32)  # each process has its own
+    sys.modules["requorum.survey.member.reading"].WAL_HASH_KEY = secrets.token_bytes(32)  # each process has its own
     sys.orig_argv = argv
     if argv[1] == "-m":
         sys.argv = argv[2:]

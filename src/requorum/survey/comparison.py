@@ -1,7 +1,6 @@
 """Run the comparisons of a survey in order, once the members and the backups have been read."""
 
 import dataclasses
-import secrets
 from collections.abc import Callable, Sequence
 from functools import partial
 
@@ -14,11 +13,9 @@ from requorum.survey.datafiles.files import DataFiles
 from requorum.survey.evidence import source_ids
 from requorum.survey.evidence.bases import KnownRestore
 from requorum.survey.evidence.model import Comparison, Fork, MemberEvidence, SnapshotEvidence, SnapshotTimeline
+from requorum.survey.member import reading
 from requorum.survey.snapshots.disks import Disks
 from requorum.survey.snapshots.selection import Selection
-
-WAL_HASH_KEY = secrets.token_bytes(32)
-"""The key for hashing WAL entries. It is random per process, so a client cannot craft values whose hashes collide."""
 
 
 @dataclasses.dataclass(frozen=True, slots=True, kw_only=True)
@@ -113,7 +110,7 @@ def _compare_members(
         in_full=in_full,
         compared=comparisons,
         forks=forks,
-        hash_key=WAL_HASH_KEY,
+        hash_key=reading.WAL_HASH_KEY,
         restores=known_restores,
         restored_from=restored_from,
     )

@@ -2,6 +2,7 @@
 
 import dataclasses
 import os
+import secrets
 from collections.abc import Sequence
 from functools import partial
 from pathlib import Path
@@ -21,7 +22,6 @@ from requorum.hosts.parallel import Task
 from requorum.hosts.system import files as host_files
 from requorum.hosts.system import net
 from requorum.inventory.inventory import Host
-from requorum.survey.comparison import WAL_HASH_KEY
 from requorum.survey.evidence.codes import NO_DATA_CODES
 from requorum.survey.evidence.leftovers import Leftovers
 from requorum.survey.evidence.model import (
@@ -48,6 +48,9 @@ from requorum.survey.member import (
 )
 from requorum.survey.member.endpoint import Endpoint
 from requorum.survey.readers import causes, data_dir, disk_layout
+
+WAL_HASH_KEY = secrets.token_bytes(32)
+"""The key for hashing WAL entries. It is random per process, so a client cannot craft values whose hashes collide."""
 
 
 def survey_member(
